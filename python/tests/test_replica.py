@@ -404,6 +404,16 @@ def test_a_restore_gives_a_queue_that_is_in_use_the_jobs_of_its_point(tmp_path: 
         assert (queue.stats().waiting, queue.stats().dead) == (1, 1)
 
 
+def test_a_restore_whose_store_has_closed_may_have_changed_keys(tmp_path: Path) -> None:
+    with ringkeep.open(tmp_path / "data", partitions=4) as db:
+        db.put("key", "old")
+        db.cluster.backup(tmp_path / "backup").wait()
+        restore = db.cluster.restore(tmp_path / "backup", replace=True)
+    with pytest.raises(ringkeep.errors.Closed) as raised:
+        restore.wait()
+    assert raised.value.maybe_applied
+
+
 @pytest.mark.skipif(sys.platform == "win32" or os.geteuid() != 0, reason="needs root")
 def test_files_that_root_creates_belong_to_the_owner_of_their_directory(tmp_path: Path) -> None:
     os.chown(tmp_path, 65534, 65534)

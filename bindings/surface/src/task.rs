@@ -66,10 +66,18 @@ impl TaskHandle {
 
     /// Waits until the task has ended, up to `timeout`. A timeout does not cancel the task.
     pub fn wait(&self, timeout: Option<Duration>) -> Op<()> {
-        match self.task() {
-            Ok(task) => Op::boxed(&self.0.inner.scope, Kind::Read, task.wait(timeout)),
-            Err(error) => Op::ready(Err(error)),
+        let task = match self.task() {
+            Ok(task) => task,
+            Err(error) => return Op::ready(Err(error)),
+        };
+        // A restore that ends with its store may have changed keys.
+        let is_restore = task.report().kind == "restore";
+        let scope = &self.0.inner.scope;
+        if let Err(error) = scope.check() {
+            return Op::ready(Err(error.maybe_applied_if(is_restore)));
         }
+        let kind = if is_restore { Kind::Write } else { Kind::Read };
+        Op::boxed(scope, kind, task.wait(timeout))
     }
 
     /// Requests cancellation. Completed work is not undone.

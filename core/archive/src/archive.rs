@@ -259,7 +259,7 @@ impl Archive {
         self.requests.persevere(time);
     }
 
-    /// The error of the last request that has ended, if that got no answer. Its caller may still be repeating it.
+    /// The error for an object that the server keeps silent about. Its caller may still be repeating the request.
     #[must_use]
     pub fn silence(&self) -> Option<Error> {
         self.requests.silence()

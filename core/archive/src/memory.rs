@@ -67,6 +67,7 @@ pub struct MemoryObjects {
     env: Env,
     bucket: Arc<Mutex<Bucket>>,
     is_cut_off: AtomicBool,
+    is_read_only: AtomicBool,
     /// Held while a packet of a download is on the link.
     link: tokio::sync::Mutex<()>,
     /// The further time that each request of this handle takes.
@@ -78,6 +79,8 @@ struct Bucket {
     objects: BTreeMap<String, Object>,
     /// Reads fail for the objects whose names begin with one of these.
     unreadable: BTreeSet<String>,
+    /// Reads of parts of these objects get no answer.
+    silent: BTreeSet<String>,
     versions: u64,
     late: Vec<LateWrite>,
     faults: ObjectFaults,
@@ -105,6 +108,7 @@ impl MemoryObjects {
             env: env.clone(),
             bucket: Arc::new(Mutex::new(bucket)),
             is_cut_off: AtomicBool::new(false),
+            is_read_only: AtomicBool::new(false),
             link: tokio::sync::Mutex::default(),
             delay: Mutex::default(),
         })
@@ -117,6 +121,7 @@ impl MemoryObjects {
             env: self.env.clone(),
             bucket: Arc::clone(&self.bucket),
             is_cut_off: AtomicBool::new(false),
+            is_read_only: AtomicBool::new(false),
             link: tokio::sync::Mutex::default(),
             delay: Mutex::default(),
         })
@@ -125,6 +130,11 @@ impl MemoryObjects {
     /// Lets the requests of this handle fail, or work again.
     pub fn set_cut_off(&self, is_cut_off: bool) {
         self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    }
+
+    /// Denies the writes of this handle, or allows them again.
+    pub fn set_read_only(&self, is_read_only: bool) {
+        self.is_read_only.store(is_read_only, Ordering::Relaxed);
     }
 
     /// Delays each request of this handle before it arrives.
@@ -140,6 +150,11 @@ impl MemoryObjects {
     /// Lets all reads of parts fail for the names with a prefix, as on a server whose own copies are damaged.
     pub fn make_unreadable(&self, prefix: &str) {
         self.bucket().unreadable.insert(prefix.to_owned());
+    }
+
+    /// Lets all reads of parts of an object hang.
+    pub fn make_silent(&self, name: &str) {
+        self.bucket().silent.insert(name.to_owned());
     }
 
     /// The present faults.
@@ -307,6 +322,9 @@ impl Objects for MemoryObjects {
         if self.bucket().faults.denies_parts {
             return self.request(|_| Err(Error::new(ErrorKind::Unauthorized, "access is denied")));
         }
+        if self.bucket().silent.contains(name) {
+            return Box::pin(std::future::pending());
+        }
         let bytes = range.end - range.start;
         let read = self.request(move |bucket| {
             if bucket
@@ -335,6 +353,9 @@ impl Objects for MemoryObjects {
         condition: Condition,
     ) -> BoxFuture<'a, Result<Put>> {
         self.bucket().counts.puts += 1;
+        if self.is_read_only.load(Ordering::Relaxed) {
+            return self.request(|_| Err(Error::new(ErrorKind::Unauthorized, "access is denied")));
+        }
         let length = bytes.len() as u64;
         self.bucket().counts.put_bytes += length;
         let write = self.request(move |bucket| {

@@ -37,6 +37,30 @@ pub(crate) fn scratch_ms(name: &str) -> Option<u64> {
 }
 
 impl Archive {
+    /// Asks for an object that does not exist, to see whether the server accepts this process.
+    ///
+    /// # Errors
+    /// Those of `Objects`.
+    pub fn try_read(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let name = scratch_name(&self.requests.env);
+            self.requests.get(&name).await.map(drop)
+        })
+    }
+
+    /// Writes a small object, and deletes it.
+    ///
+    /// # Errors
+    /// Those of `Objects`.
+    pub fn try_write(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let name = scratch_name(&self.requests.env);
+            self.requests.put_new(&name, "?".into()).await?;
+            let _left_to_the_collector = self.requests.delete(&name).await;
+            Ok(())
+        })
+    }
+
     /// Tries each kind of request that an archive needs, on objects of its own. Returns their names and results. It ends
     /// early if an object cannot be written.
     pub fn check(&self) -> BoxFuture<'_, Vec<(&'static str, Result<()>)>> {

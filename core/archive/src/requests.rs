@@ -1,5 +1,6 @@
 //! Requests to object storage with time limits, a few repetitions, and counters.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -40,6 +41,8 @@ const SLOWDOWNS_MAX: u32 = 7;
 const HURRIED_SEGMENT_MS: u64 = 2_000;
 /// The size that the time limit assumes for a whole object, once a small request has its full time.
 const OBJECT_BYTES: u64 = 128 << 10;
+/// An object without an answer is forgotten if nobody has asked for it for this long.
+const SILENCE_MEMORY: Duration = Duration::from_secs(5);
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -86,8 +89,8 @@ struct Link {
     hurry: Option<Deadline>,
     /// How long a failing request is repeated beyond its `ATTEMPTS`.
     perseverance: Duration,
-    /// The error of the last request that has ended, if that got no answer.
-    silence: Option<Error>,
+    /// The objects for which the server has not answered in time, and not since. Each has the error, and when it is forgotten.
+    silent: BTreeMap<String, (Error, Deadline)>,
 }
 
 /// The kind of a request, for its time limit.
@@ -124,6 +127,16 @@ impl Link {
         most.min(self.patience * 7 / 4)
     }
 
+    fn note_silence(&mut self, env: &Env, name: &str, time: Duration) -> Error {
+        let seconds = time.as_secs();
+        let message = format!("the archive did not answer for {name} within {seconds} s");
+        let error = Error::new(ErrorKind::Timeout, message);
+        self.silent.retain(|_, (_, end)| !end.passed());
+        let end = env.deadline(SILENCE_MEMORY);
+        self.silent.insert(name.to_owned(), (error.clone(), end));
+        error
+    }
+
     fn transfer_time(&self, bytes: u64) -> Duration {
         Duration::from_millis((bytes << self.slowdowns) / BYTES_PER_MS)
     }
@@ -156,7 +169,7 @@ impl Requests {
                 slowdowns: SLOWDOWNS_USUAL,
                 hurry: None,
                 perseverance: Duration::ZERO,
-                silence: None,
+                silent: BTreeMap::new(),
             }),
             in_flight: AtomicU64::new(0),
             strips_quotes: AtomicBool::new(false),
@@ -193,7 +206,9 @@ impl Requests {
     }
 
     pub(crate) fn silence(&self) -> Option<Error> {
-        self.link.lock().silence.clone()
+        let link = self.link.lock();
+        let (error, _) = link.silent.values().find(|(_, end)| !end.passed())?;
+        Some(error.clone())
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
@@ -330,7 +345,7 @@ impl Requests {
             shared_bytes = shared_bytes.max(self.in_flight.load(Ordering::Relaxed));
             let mut link = self.link.lock();
             if let Ok(answer) = answer {
-                link.silence = None;
+                link.silent.remove(name);
                 if matches!(size, Size::Small(_)) {
                     link.latency = waited;
                 }
@@ -359,7 +374,15 @@ impl Requests {
                 }
                 Size::Small(_) => link.patience + link.transfer_time(bytes),
             };
-            if self.env.now().saturating_duration_since(moved) >= limit {
+            let still = self.env.now().saturating_duration_since(moved);
+            let shows_progress = matches!(size, Size::Download(_)) && received.is_some();
+            if let Some((_, end)) = link.silent.get_mut(name).filter(|(_, end)| !end.passed()) {
+                *end = self.env.deadline(SILENCE_MEMORY);
+            } else if shows_progress && still >= link.patience {
+                // The time limit of a large download is much longer.
+                link.note_silence(&self.env, name, still);
+            }
+            if still >= limit {
                 let step = if link.slowdowns < SLOWDOWNS_USUAL {
                     2
                 } else {
@@ -367,10 +390,7 @@ impl Requests {
                 };
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + step);
                 link.patience = link.next_patience();
-                let seconds = limit.as_secs();
-                let message = format!("the archive did not answer for {name} within {seconds} s");
-                let error = Error::new(ErrorKind::Timeout, message);
-                return Err(link.silence.insert(error).clone());
+                return Err(link.note_silence(&self.env, name, limit));
             }
         }
     }

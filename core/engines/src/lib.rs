@@ -12,8 +12,8 @@ mod sessions;
 pub use checks::{RequestChecks, bucket_for, check_kind};
 pub use lease::Lease;
 pub use quarantine::{
-    DAMAGE_UNREPAIRED, Doubted, Quarantine, damage_batch, has_lost_data, has_pending_damage,
-    knows_damage, lost_data_batch,
+    DAMAGE_UNREPAIRED, Doubted, Quarantine, damage_batch, end_pending_damage, has_lost_data,
+    has_pending_damage, knows_damage, lost_data_batch,
 };
 pub use rejections::Rejections;
 pub use sessions::Sessions;

@@ -70,6 +70,22 @@ pub fn has_pending_damage(engine: &dyn Engine) -> bool {
     matches!(engine.get(&meta_key(DAMAGE_PENDING)), Ok(Some(_)))
 }
 
+/// Notes the end of the repair, unless a replica is still recovering.
+///
+/// # Errors
+/// Those of the disk.
+pub fn end_pending_damage(
+    engine: &dyn Engine,
+    bucket_engines: &[Arc<dyn BucketEngine>],
+) -> Result<()> {
+    if bucket_engines.iter().all(|one| one.recovering().is_empty()) {
+        let mut batch = Batch::new();
+        batch.delete(meta_key(DAMAGE_PENDING));
+        engine.apply(batch.freeing_space())?;
+    }
+    Ok(())
+}
+
 /// Whether this process has found damage, or repairs that of an earlier one.
 pub fn knows_damage(engine: &dyn Engine) -> bool {
     engine.stats().damages > 0 || has_pending_damage(engine)
@@ -143,12 +159,7 @@ impl Quarantine {
             if let Ok(lost) = pause.limit(&mut damaged).await {
                 return lost;
             }
-            let mut bucket_engines = self.bucket_engines.iter();
-            if bucket_engines.all(|one| one.recovering().is_empty()) {
-                let mut batch = Batch::new();
-                batch.delete(meta_key(DAMAGE_PENDING));
-                let _tried_again = self.engine.apply(batch.freeing_space());
-            }
+            let _tried_again = end_pending_damage(self.engine.as_ref(), &self.bucket_engines);
         }
         damaged.await
     }

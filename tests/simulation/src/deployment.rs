@@ -266,6 +266,11 @@ impl Deployment {
         self.with(replica, |one| one.objects.set_cut_off(is_cut_off));
     }
 
+    /// Denies the writes of a replica to the bucket, or allows them again.
+    pub fn deny_writes(&self, replica: u32, is_denied: bool) {
+        self.with(replica, |one| one.objects.set_read_only(is_denied));
+    }
+
     /// Delays each request of a replica to the bucket.
     pub fn slow_down_bucket(&self, replica: u32, delay: Duration) {
         self.with(replica, |one| one.objects.set_delay(delay));

@@ -10,7 +10,7 @@ use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time};
-use ringkeep_engines::DAMAGE_UNREPAIRED;
+use ringkeep_engines::{DAMAGE_UNREPAIRED, end_pending_damage};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{AdminOperation, TopologySource};
 use ringkeep_ring::Kind;
@@ -89,6 +89,7 @@ impl Administration {
             bucket.is_none() && self.engine.get(&meta_key(DAMAGE_UNREPAIRED))?.is_some();
         let engine = Arc::clone(&self.engine);
         let scheduler = Arc::clone(&self.serving()?.eventual.scheduler);
+        let bucket_engines = self.serving()?.engines();
         let env = self.env.clone();
         Ok(body(async move |progress: Progress| {
             let noted = scheduler.note(bucket)?;
@@ -106,6 +107,7 @@ impl Administration {
                 let mut batch = Batch::new();
                 batch.delete(meta_key(DAMAGE_UNREPAIRED));
                 engine.apply(batch)?;
+                end_pending_damage(engine.as_ref(), &bucket_engines)?;
             }
             Ok(())
         }))

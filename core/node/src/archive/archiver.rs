@@ -168,10 +168,7 @@ impl Archiver {
         let member = Arc::clone(&core);
         core.env
             .spawn(async move { member.spread_power_failures().await });
-        // This takes many requests, for which an objection has no time.
-        let archive = Arc::clone(&writer.archive);
-        core.env
-            .spawn(async move { drop(archive.prepare_changes().await) });
+        core.env.spawn(writer.clone().watch_access());
         while !core.gate.is_closed() {
             if !core.is_archiver() {
                 core.env.sleep(TURN_INTERVAL).await;

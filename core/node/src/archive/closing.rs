@@ -38,6 +38,8 @@ const SHARE_WAIT_PART: u32 = 3;
 const DOUBT_PART: u32 = 6;
 /// A member spends at most one part in this many of its close on reading the newest segments.
 const CHECK_PART: u32 = 20;
+/// The last member reads them for one part in this many of the time that it has left, unless that shows a fault.
+const READ_BACK_PART: u32 = 3;
 /// The last member to close merges this many bytes, or twice as many as its process has downloaded.
 const MERGED_BYTES: u64 = 64 << 20;
 /// Pauses after a failure. Members that close together overtake each other.
@@ -88,9 +90,13 @@ impl NodeCore {
         {
             defect = None;
         }
-        if uploaded.is_ok() {
+        let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
+        if uploaded.is_ok() && writer.archive.known_head().is_some_and(is_last) {
             // The next process merges what is left.
             let _merged = deadline.limit(merge_small_runs(&writer)).await;
+            if defect.is_none() {
+                defect = read_back(&writer, deadline).await.err();
+            }
         }
         let head = writer.archive.known_head();
         // Members with another archive will never complete this one.
@@ -213,13 +219,33 @@ async fn remove_damage(writer: &HeadWriter, deadline: Deadline) -> Result<bool> 
 /// Processes that live briefly would otherwise leave more runs with each start.
 async fn merge_small_runs(writer: &HeadWriter) -> Result<()> {
     let check = |head: &mut Head| writer.check_own(head);
-    let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
-    if writer.archive.known_head().is_some_and(is_last) {
-        let throttle = &writer.core.throttle;
-        let bytes_max = MERGED_BYTES.max(2 * writer.archive.traffic().downloaded_bytes);
-        writer.archive.compact(bytes_max, &check, throttle).await?;
+    let throttle = &writer.core.throttle;
+    let bytes_max = MERGED_BYTES.max(2 * writer.archive.traffic().downloaded_bytes);
+    writer
+        .archive
+        .compact(bytes_max, &check, throttle)
+        .await
+        .map(drop)
+}
+
+/// Reads the newest segments once they are the only copy. No other member needs the link any more, so there is time to
+/// tell a lasting fault from a passing one.
+async fn read_back(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
+    let env = &writer.core.env;
+    let archive = &writer.archive;
+    let end = deadline.min(env.deadline(PATIENCE));
+    let soon = env.deadline(end.remaining() / READ_BACK_PART);
+    let mut checked = match soon.limit(archive.check_newest()).await {
+        Ok(checked) => checked,
+        // A slow link is no fault.
+        Err(_) => archive.silence().map_or(Ok(()), Err),
+    };
+    let mut backoff = BACKOFF;
+    while checked.is_err() && !end.passed() {
+        env.sleep(backoff.pause().min(end.remaining())).await;
+        checked = end.limit(archive.check_newest()).await.unwrap_or(checked);
     }
-    Ok(())
+    checked
 }
 
 /// Uploads this member's replicas and records that it has closed. It tries until the deadline.

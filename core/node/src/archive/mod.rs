@@ -2,11 +2,12 @@
 //!
 //! - `Archiver` runs on one member at a time. In each `pass`, it polls all members and uploads what has changed in
 //!   `strong` and `eventual` shards.
-//! - `closing` uploads the replicas of a member that ends.
+//! - `closing` uploads the replicas of a member that ends, and `access` checks earlier that it can.
 //! - `recovery` declares members dead, and `restore` loads their shards. For a new cluster, these are all.
 //! - `watermark` refuses directories from old disk images, and `power` remembers power failures.
 //! - All of them change the head through `HeadWriter`. `ArchiveStatus` has what every member knows.
 
+mod access;
 mod archiver;
 mod closing;
 mod disks;

@@ -73,6 +73,8 @@ pub(crate) struct ArchiveStatus {
     /// When a member with a lower number has last sent news.
     pub(super) lower_heard: Watched<Option<Instant>>,
     load: Mutex<Load>,
+    /// Why this node's trials of the bucket fail, and since when.
+    access_failure: Mutex<Option<(Error, Instant)>>,
     /// Counts the callers that have asked this node's archiver to hurry.
     pub(super) demands: Watched<u64>,
     /// The watermarks that this node has last raised, for the head.
@@ -114,6 +116,7 @@ impl ArchiveStatus {
             lower_heard: Watched::new(None),
             life: Arc::clone(life),
             load: Mutex::default(),
+            access_failure: Mutex::default(),
             demands: Watched::new(0),
             watermarks: Mutex::default(),
             power_failures: Mutex::default(),
@@ -140,6 +143,13 @@ impl ArchiveStatus {
         let since = load.failing_since.unwrap_or_else(|| self.env.now());
         load.failing_since = failure.as_ref().map(|_| since);
         load.read_failure = failure;
+    }
+
+    /// Notes how a trial of the bucket has ended.
+    pub(super) fn note_access(&self, failure: Option<Error>, began: Instant) {
+        let mut known = self.access_failure.lock();
+        let since = known.as_ref().map_or(began, |(_, since)| *since);
+        *known = failure.map(|error| (error, since));
     }
 
     /// Notes how a step of a recovery or a load has ended.
@@ -328,6 +338,21 @@ impl ArchiveStatus {
         if let Some(error) = self.mismatch() {
             return Some(error.message().to_owned());
         }
+        self.read_problem().or_else(|| self.access_problem())
+    }
+
+    fn access_problem(&self) -> Option<String> {
+        let (error, since) = self.access_failure.lock().clone()?;
+        let is_lasting = since + LAG_ALLOWANCE < self.env.now();
+        is_lasting.then(|| {
+            format!(
+                "this node cannot write the archive, so its close would fail: {}",
+                error.message()
+            )
+        })
+    }
+
+    fn read_problem(&self) -> Option<String> {
         let load = self.load.lock();
         let failure = load.read_failure.as_ref()?.message();
         let is_lasting = load.failing_since? + LAG_ALLOWANCE < self.env.now();

@@ -1,5 +1,6 @@
 //! A cluster uploads again what is damaged or missing in its archive.
 
+use ringkeep_archive::MemoryObjects;
 use ringkeep_simulation::deployment::{Deployment, GRACE};
 use ringkeep_simulation::journal::Load;
 
@@ -134,5 +135,64 @@ fn damage_stays_in_the_archive_while_the_cluster_cannot_read_its_shards() {
         assert!(app.node(0).close(Some(GRACE)).await.is_err());
         let head = app.head().await;
         assert!(head.is_complete() && head.marks.len() >= marks);
+    });
+}
+
+/// Archives everything, and then applies a fault to each segment.
+async fn spoil_segments(app: &Deployment, fault: fn(&MemoryObjects, &str)) {
+    app.journal.set_load(Load::Idle);
+    app.env.sleep(SECOND * 45).await;
+    app.node(0).wait_archived(None).await.unwrap();
+    for name in app.objects.contents().keys() {
+        if name.starts_with("segments/") {
+            fault(&app.objects, name);
+        }
+    }
+}
+
+#[test]
+fn the_last_close_fails_if_the_server_does_not_send_a_segment() {
+    for fault in [MemoryObjects::make_unreadable, MemoryObjects::make_silent] {
+        Deployment::run_archived(1, 1, keep_disks, async |app| {
+            spoil_segments(app, fault).await;
+            let error = app.node(0).close(Some(GRACE)).await.unwrap_err();
+            assert!(error.message().contains("Keep its directory"), "{error}");
+            assert!(app.head().await.is_complete());
+        });
+    }
+}
+
+#[test]
+fn the_status_keeps_naming_a_segment_that_gets_no_answer() {
+    const NOTE: &str = "did not answer for segments/";
+    with_three(async |app| {
+        spoil_segments(app, MemoryObjects::make_silent).await;
+        let began = app.env.now();
+        while !crate::life::notes(app, 0).await.contains(NOTE) {
+            assert!(app.env.now() < began + SECOND * 200);
+            app.env.sleep(SECOND).await;
+        }
+        for _ in 0..120 {
+            require_note(app, 0, NOTE).await;
+            app.env.sleep(SECOND).await;
+        }
+    });
+}
+
+#[test]
+fn a_member_that_cannot_write_the_archive_says_so_before_its_close() {
+    const NOTE: &str = "cannot write the archive";
+    with_three(async |app| {
+        app.journal.set_load(Load::Idle);
+        app.cut_off_bucket(2, true);
+        app.env.sleep(SECOND * 40).await;
+        require_note(app, 0, NOTE).await;
+        app.cut_off_bucket(2, false);
+        app.settle_and_check("the member reaches the bucket").await;
+        app.deny_writes(2, true);
+        app.env.sleep(SECOND * 400).await;
+        require_note(app, 0, NOTE).await;
+        app.deny_writes(2, false);
+        app.settle_and_check("the member may write").await;
     });
 }

@@ -1,0 +1,52 @@
+//! Each member tries the bucket now and then. Otherwise it would only learn in its close that it cannot write.
+
+use std::time::Duration;
+
+use super::head::HeadWriter;
+
+const READ_INTERVAL: Duration = Duration::from_secs(20);
+/// The members together write once in this time, because writes cost money.
+const WRITE_INTERVAL: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+impl HeadWriter {
+    /// Tells the status whether this member can use the bucket, until the node closes.
+    pub(super) async fn watch_access(self) {
+        // This takes many requests, for which an objection has no time.
+        let has_written = self.archive.prepare_changes().await.is_ok();
+        tokio::select! {
+            biased;
+            () = self.core.gate.closed() => {}
+            () = self.repeat_trials(has_written) => {}
+        }
+    }
+
+    async fn repeat_trials(&self, has_written: bool) {
+        let env = &self.core.env;
+        let mut written = has_written.then(|| env.now());
+        let mut has_failed = !has_written;
+        loop {
+            let pause = if has_failed {
+                RETRY_PAUSE
+            } else {
+                READ_INTERVAL
+            };
+            env.sleep(pause).await;
+            let began = env.now();
+            let tried = if written.is_some_and(|at| began < at + self.write_interval()) {
+                self.archive.try_read().await
+            } else {
+                let tried = self.archive.try_write().await;
+                written = tried.is_ok().then_some(began);
+                tried
+            };
+            has_failed = tried.is_err();
+            self.core.archive_status.note_access(tried.err(), began);
+        }
+    }
+
+    fn write_interval(&self) -> Duration {
+        let members = self.topology().map_or(1, |topology| topology.members.len());
+        WRITE_INTERVAL * u32::try_from(members).unwrap_or(1)
+    }
+}
