@@ -262,7 +262,14 @@ impl Archive {
     /// The error for an object that the server keeps silent about. Its caller may still be repeating the request.
     #[must_use]
     pub fn silence(&self) -> Option<Error> {
-        self.requests.silence()
+        self.requests
+            .find_failure(|error| error.kind() == ErrorKind::Timeout)
+    }
+
+    /// Like `silence`, and also the error of a download that has failed in another way.
+    #[must_use]
+    pub fn recent_failure(&self) -> Option<Error> {
+        self.requests.find_failure(|_| true)
     }
 
     /// The requests so far.

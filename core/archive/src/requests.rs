@@ -41,8 +41,8 @@ const SLOWDOWNS_MAX: u32 = 7;
 const HURRIED_SEGMENT_MS: u64 = 2_000;
 /// The size that the time limit assumes for a whole object, once a small request has its full time.
 const OBJECT_BYTES: u64 = 128 << 10;
-/// An object without an answer is forgotten if nobody has asked for it for this long.
-const SILENCE_MEMORY: Duration = Duration::from_secs(5);
+/// A failure is forgotten if nobody has asked for its object for this long.
+const FAILURE_MEMORY: Duration = Duration::from_secs(5);
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -89,8 +89,8 @@ struct Link {
     hurry: Option<Deadline>,
     /// How long a failing request is repeated beyond its `ATTEMPTS`.
     perseverance: Duration,
-    /// The objects for which the server has not answered in time, and not since. Each has the error, and when it is forgotten.
-    silent: BTreeMap<String, (Error, Deadline)>,
+    /// The objects whose last request got no answer, or whose last download has failed. Each has the error, and when it is forgotten.
+    failing: BTreeMap<String, (Error, Deadline)>,
 }
 
 /// The kind of a request, for its time limit.
@@ -127,14 +127,10 @@ impl Link {
         most.min(self.patience * 7 / 4)
     }
 
-    fn note_silence(&mut self, env: &Env, name: &str, time: Duration) -> Error {
-        let seconds = time.as_secs();
-        let message = format!("the archive did not answer for {name} within {seconds} s");
-        let error = Error::new(ErrorKind::Timeout, message);
-        self.silent.retain(|_, (_, end)| !end.passed());
-        let end = env.deadline(SILENCE_MEMORY);
-        self.silent.insert(name.to_owned(), (error.clone(), end));
-        error
+    fn note_failure(&mut self, env: &Env, name: &str, error: Error) {
+        self.failing.retain(|_, (_, end)| !end.passed());
+        let end = env.deadline(FAILURE_MEMORY);
+        self.failing.insert(name.to_owned(), (error, end));
     }
 
     fn transfer_time(&self, bytes: u64) -> Duration {
@@ -157,6 +153,12 @@ pub(crate) fn keeps_refusing(name: &str) -> Error {
     )
 }
 
+fn no_answer(name: &str, time: Duration) -> Error {
+    let seconds = time.as_secs();
+    let message = format!("the archive did not answer for {name} within {seconds} s");
+    Error::new(ErrorKind::Timeout, message)
+}
+
 impl Requests {
     pub(crate) fn new(env: Env, objects: Arc<dyn Objects>) -> Self {
         Self {
@@ -169,7 +171,7 @@ impl Requests {
                 slowdowns: SLOWDOWNS_USUAL,
                 hurry: None,
                 perseverance: Duration::ZERO,
-                silent: BTreeMap::new(),
+                failing: BTreeMap::new(),
             }),
             in_flight: AtomicU64::new(0),
             strips_quotes: AtomicBool::new(false),
@@ -205,9 +207,10 @@ impl Requests {
         (0..).take_while(move |attempt| *attempt < least || !end.passed())
     }
 
-    pub(crate) fn silence(&self) -> Option<Error> {
+    pub(crate) fn find_failure(&self, counts: fn(&Error) -> bool) -> Option<Error> {
         let link = self.link.lock();
-        let (error, _) = link.silent.values().find(|(_, end)| !end.passed())?;
+        let mut failures = link.failing.values();
+        let (error, _) = failures.find(|(error, end)| !end.passed() && counts(error))?;
         Some(error.clone())
     }
 
@@ -345,7 +348,12 @@ impl Requests {
             shared_bytes = shared_bytes.max(self.in_flight.load(Ordering::Relaxed));
             let mut link = self.link.lock();
             if let Ok(answer) = answer {
-                link.silent.remove(name);
+                match (&answer, size) {
+                    (Err(error), Size::Download(_)) => {
+                        link.note_failure(&self.env, name, error.clone());
+                    }
+                    _ => drop(link.failing.remove(name)),
+                }
                 if matches!(size, Size::Small(_)) {
                     link.latency = waited;
                 }
@@ -376,11 +384,13 @@ impl Requests {
             };
             let still = self.env.now().saturating_duration_since(moved);
             let shows_progress = matches!(size, Size::Download(_)) && received.is_some();
-            if let Some((_, end)) = link.silent.get_mut(name).filter(|(_, end)| !end.passed()) {
-                *end = self.env.deadline(SILENCE_MEMORY);
-            } else if shows_progress && still >= link.patience {
+            if let Some((_, end)) = link.failing.get_mut(name).filter(|(_, end)| !end.passed()) {
+                *end = self.env.deadline(FAILURE_MEMORY);
+            }
+            if shows_progress && still >= link.patience {
                 // The time limit of a large download is much longer.
-                link.note_silence(&self.env, name, still);
+                let error = no_answer(name, link.patience);
+                link.note_failure(&self.env, name, error);
             }
             if still >= limit {
                 let step = if link.slowdowns < SLOWDOWNS_USUAL {
@@ -390,7 +400,9 @@ impl Requests {
                 };
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + step);
                 link.patience = link.next_patience();
-                return Err(link.note_silence(&self.env, name, limit));
+                let error = no_answer(name, limit);
+                link.note_failure(&self.env, name, error.clone());
+                return Err(error);
             }
         }
     }

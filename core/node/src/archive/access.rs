@@ -33,13 +33,11 @@ impl HeadWriter {
             };
             env.sleep(pause).await;
             let began = env.now();
-            let tried = if written.is_some_and(|at| began < at + self.write_interval()) {
-                self.archive.try_read().await
-            } else {
-                let tried = self.archive.try_write().await;
+            let mut tried = self.archive.try_read().await;
+            if tried.is_ok() && written.is_none_or(|at| at + self.write_interval() <= began) {
+                tried = self.archive.try_write().await;
                 written = tried.is_ok().then_some(began);
-                tried
-            };
+            }
             has_failed = tried.is_err();
             self.core.archive_status.note_access(tried.err(), began);
         }

@@ -40,6 +40,7 @@ const DOUBT_PART: u32 = 6;
 const CHECK_PART: u32 = 20;
 /// The last member reads them for one part in this many of the time that it has left, unless that shows a fault.
 const READ_BACK_PART: u32 = 3;
+const READ_BACK_PAUSE: Duration = Duration::from_millis(250);
 /// The last member to close merges this many bytes, or twice as many as its process has downloaded.
 const MERGED_BYTES: u64 = 64 << 20;
 /// Pauses after a failure. Members that close together overtake each other.
@@ -94,7 +95,7 @@ impl NodeCore {
         if uploaded.is_ok() && writer.archive.known_head().is_some_and(is_last) {
             // The next process merges what is left.
             let _merged = deadline.limit(merge_small_runs(&writer)).await;
-            if defect.is_none() {
+            if defect.is_none() && deadline.remaining() > DOUBT_TIME {
                 defect = read_back(&writer, deadline).await.err();
             }
         }
@@ -234,18 +235,26 @@ async fn read_back(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     let env = &writer.core.env;
     let archive = &writer.archive;
     let end = deadline.min(env.deadline(PATIENCE));
-    let soon = env.deadline(end.remaining() / READ_BACK_PART);
-    let mut checked = match soon.limit(archive.check_newest()).await {
-        Ok(checked) => checked,
-        // A slow link is no fault.
-        Err(_) => archive.silence().map_or(Ok(()), Err),
-    };
-    let mut backoff = BACKOFF;
-    while checked.is_err() && !end.passed() {
-        env.sleep(backoff.pause().min(end.remaining())).await;
-        checked = end.limit(archive.check_newest()).await.unwrap_or(checked);
+    let mut next_look = env.deadline(end.remaining() / READ_BACK_PART);
+    let mut check = archive.check_newest();
+    let mut failure = None;
+    loop {
+        match next_look.limit(&mut check).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => {
+                failure = Some(error);
+                env.sleep(READ_BACK_PAUSE.min(end.remaining())).await;
+                check = archive.check_newest();
+            }
+            Err(_) => next_look = end.min(env.deadline(READ_BACK_PAUSE)),
+        }
+        match failure.clone().or_else(|| archive.recent_failure()) {
+            // A slow link is no fault.
+            None => return Ok(()),
+            Some(error) if end.passed() => return Err(error),
+            Some(_) => {}
+        }
     }
-    checked
 }
 
 /// Uploads this member's replicas and records that it has closed. It tries until the deadline.

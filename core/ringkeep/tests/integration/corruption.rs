@@ -127,27 +127,25 @@ fn copy_all(from: &Path, to: &Path) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = Some(directory.path().to_owned());
+async fn filled_cluster(directory: &Path, keys: u64) -> Cluster {
     let cluster = Cluster::start(ClusterOptions {
-        path,
+        path: Some(directory.to_owned()),
         settings: settings(),
         ..crate::eventual_cluster()
     });
     let cluster = cluster.await.unwrap();
-    for number in 0..KEYS {
-        cluster
-            .node(0)
-            .unwrap()
-            .default_bucket()
-            .put(key(number), value(number))
-            .w(3)
-            .await
-            .unwrap();
+    let bucket = cluster.node(0).unwrap().default_bucket();
+    for number in 0..keys {
+        bucket.put(key(number), value(number)).w(3).await.unwrap();
     }
     cluster.settle(TIMEOUT).await.unwrap();
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = filled_cluster(directory.path(), KEYS).await;
     let mut damages = 0.0;
     let mut round = 0;
     let mut of = usize::MAX;
@@ -209,17 +207,7 @@ async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_is_a_problem_until_other_members_have_repaired_it() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(ClusterOptions {
-        path: Some(directory.path().to_owned()),
-        settings: settings(),
-        ..crate::eventual_cluster()
-    });
-    let cluster = cluster.await.unwrap();
-    let bucket = cluster.node(0).unwrap().default_bucket();
-    for number in 0..100 {
-        bucket.put(key(number), value(number)).w(3).await.unwrap();
-    }
-    cluster.settle(TIMEOUT).await.unwrap();
+    let cluster = filled_cluster(directory.path(), 100).await;
     cluster.kill(2).await.unwrap();
     let all = blocks(&directory.path().join("node-2"));
     let (log, _) = all.first().unwrap();
@@ -238,17 +226,7 @@ async fn damage_is_a_problem_until_other_members_have_repaired_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_on_all_owners_stays_a_problem_if_they_restart_before_they_meet() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(ClusterOptions {
-        path: Some(directory.path().to_owned()),
-        settings: settings(),
-        ..crate::eventual_cluster()
-    });
-    let cluster = cluster.await.unwrap();
-    let bucket = cluster.node(0).unwrap().default_bucket();
-    for number in 0..100 {
-        bucket.put(key(number), value(number)).w(3).await.unwrap();
-    }
-    cluster.settle(TIMEOUT).await.unwrap();
+    let cluster = filled_cluster(directory.path(), 100).await;
     cluster.partition(&[vec![1], vec![2]]).unwrap();
     for index in 0..3 {
         cluster.kill(index).await.unwrap();

@@ -602,3 +602,38 @@ fn a_large_value_is_whole_or_lost_and_a_restart_remembers_its_damage() {
         assert!(page.items == [0, 2].map(|number| (key(number), large(number))));
     }
 }
+
+#[test]
+fn a_start_that_ends_after_it_has_mended_a_table_leaves_all_keys_in_doubt() {
+    let sample = Sample::after(flushed);
+    let tables = files(&sample.whole.join("tables").join("tables"));
+    let path = sample.without(&tables[0]);
+    drop(open(path).unwrap());
+    let reported = open(path).unwrap().lost_at_opening();
+    assert!((0..COUNT).all(|number| names(&reported, number)));
+}
+
+#[test]
+fn nothing_is_lost_if_the_files_are_put_back_after_a_refused_start() {
+    for is_clean in [true, false] {
+        let sample = Sample::after(|engine| {
+            if is_clean {
+                engine.close().unwrap();
+            }
+        });
+        let (path, away) = (&sample.whole, &sample.used);
+        fs::create_dir(away).unwrap();
+        for folder in ["own", "log"] {
+            fs::rename(path.join(folder), away.join(folder)).unwrap();
+        }
+        for _ in 0..2 {
+            assert_eq!(open(path).unwrap_err().kind(), ErrorKind::Corruption);
+        }
+        for folder in ["own", "log"] {
+            copy_all(&away.join(folder), &path.join(folder));
+        }
+        let engine = open(path).unwrap();
+        assert_eq!(engine.lost_at_opening(), []);
+        assert!((0..COUNT).all(|number| engine.get(&key(number)).unwrap().is_some()));
+    }
+}

@@ -41,8 +41,10 @@ pub(super) enum LastRun {
     Open(String),
     /// Not shut down, but every batch was synced before it was acknowledged. Contains the boot id.
     Synced(String),
-    /// The run has found damage that may not have been handled. Contains the boot id.
+    /// The run has found damage, and may have removed its traces before it was handled. Contains the boot id.
     Doubt(String),
+    /// The start has missed the metadata files, and has changed nothing. Contains the boot id.
+    Refused(String),
 }
 
 /// A locked data directory. Dropping it releases the lock.
@@ -181,6 +183,7 @@ impl Directory {
             ["open", boot, ran_at] if ran_at == place => LastRun::Open(boot.to_owned()),
             ["synced", boot, ran_at] if ran_at == place => LastRun::Synced(boot.to_owned()),
             ["doubt", boot, ..] => LastRun::Doubt(boot.to_owned()),
+            ["refused", boot, ..] => LastRun::Refused(boot.to_owned()),
             _ => LastRun::Open(String::new()),
         })
     }
@@ -215,6 +218,11 @@ impl Directory {
     /// Records that damage was found, before anything is repaired.
     pub(super) fn mark_doubt(&self, boot: &str) -> Result<()> {
         self.mark("doubt", boot)
+    }
+
+    /// Records that the metadata files were missing.
+    pub(super) fn mark_refused(&self, boot: &str) -> Result<()> {
+        self.mark("refused", boot)
     }
 
     fn mark_open(&self, boot: &str) -> Result<()> {
@@ -286,9 +294,10 @@ impl LastRun {
     pub(super) fn ran_in(&self, boot: &str) -> bool {
         let boot = boot.replace(char::is_whitespace, "");
         match self {
-            Self::Open(last_boot) | Self::Synced(last_boot) | Self::Doubt(last_boot) => {
-                !boot.is_empty() && *last_boot == boot
-            }
+            Self::Open(last_boot)
+            | Self::Synced(last_boot)
+            | Self::Doubt(last_boot)
+            | Self::Refused(last_boot) => !boot.is_empty() && *last_boot == boot,
             Self::New | Self::Clean(_) => false,
         }
     }

@@ -14,14 +14,22 @@ use super::shared::{Findings, Shared};
 use super::stack::Stack;
 use super::tables::Tables;
 use crate::engine::{Lost, Lsn, Opening};
+use crate::key::all_bounds;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// Builds the state of an engine. Writes nothing to the log yet.
 pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Result<Shared> {
     let last_run = directory.last_run()?;
     let mut opening = last_run.opening(&settings.boot);
+    let mut metadata = Recalled::read(&directory.path().join(OWN))?;
+    let lacks_files = metadata.last().is_none();
     // Records the loss before anything is repaired, so that an interrupted start cannot hide it.
-    let mark_doubt = || directory.mark_doubt(&settings.boot);
+    let mark_doubt = || {
+        if lacks_files {
+            return Err(metadata_lost(&damaged_without_files(directory.path())));
+        }
+        directory.mark_doubt(&settings.boot)
+    };
     let dropped = Dropped::default();
     let folder = directory.path().join(TABLES);
     let (tables, mut lost) = Tables::open(
@@ -42,12 +50,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     }
 
     let persisted = tables.persisted();
-    let mut metadata = Recalled::read(&directory.path().join(OWN))?;
-    let has_lost_files = metadata.last().is_none() && directory.path().join(OWN_EXPECTED).exists();
-    if has_lost_files && !matches!(last_run, LastRun::Clean(_)) {
-        mark_doubt()?;
-        return Err(logs_lost(directory.path()));
-    }
+    let earlier_loss = earlier_loss(&directory, &last_run, lacks_files, &settings.boot)?;
     // Node metadata has files of its own. If these are missing or behind the tables, its only copy is in the
     // tables and the log. Any loss there is then fatal.
     let has_metadata_files = metadata.covers(persisted);
@@ -59,7 +62,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let mut stack = Stack::new();
     let log_directory = directory.path().join(LOG);
     let same_boot = last_run.ran_in(&settings.boot);
-    let was_in_doubt = matches!(last_run, LastRun::Doubt(_));
+
     let expected = ExpectedLog {
         persisted,
         last_run,
@@ -79,13 +82,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     {
         return Err(metadata_lost(&Error::corrupt(lost.place.clone())));
     }
-    if was_in_doubt && lost.is_empty() {
-        // No range is known, and an operator may have put everything back.
-        lost.push(Lost {
-            place: "the last start has found damage, and ended before its repair".to_owned(),
-            ranges: Vec::new(),
-        });
-    }
+    lost.extend(earlier_loss);
     if !lost.is_empty() {
         // Acknowledged writes may be gone, however the last run ended.
         opening = Opening {
@@ -131,6 +128,42 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     );
     shared.flush_old_segments();
     Ok(shared)
+}
+
+/// The loss that an earlier start has found, but not handled. It may concern any key.
+///
+/// # Errors
+/// `Corruption` if the metadata files have disappeared after a kill.
+fn earlier_loss(
+    directory: &Directory,
+    last_run: &LastRun,
+    lacks_files: bool,
+    boot: &str,
+) -> Result<Option<Lost>> {
+    let has_lost_files = lacks_files && directory.path().join(OWN_EXPECTED).exists();
+    match last_run {
+        LastRun::Clean(_) => return Ok(None),
+        LastRun::Doubt(_) if has_lost_files => return Err(logs_lost(directory.path())),
+        _ if has_lost_files => {
+            directory.mark_refused(boot)?;
+            return Err(logs_lost(directory.path()));
+        }
+        LastRun::Doubt(_) => {}
+        // The operator has chosen to start with what is left.
+        LastRun::Refused(_) if lacks_files => directory.mark_doubt(boot)?,
+        _ => return Ok(None),
+    }
+    Ok(Some(Lost {
+        place: "the last start has found damage, and ended before its repair".to_owned(),
+        ranges: vec![all_bounds()],
+    }))
+}
+
+fn damaged_without_files(directory: &Path) -> Error {
+    let directory = directory.display();
+    Error::corrupt(format!(
+        "data in {directory} is damaged or missing, and so are the files in {OWN}"
+    ))
 }
 
 /// Without the metadata files, nothing tells how far the log has reached.

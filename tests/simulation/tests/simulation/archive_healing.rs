@@ -155,6 +155,7 @@ fn the_last_close_fails_if_the_server_does_not_send_a_segment() {
     for fault in [MemoryObjects::make_unreadable, MemoryObjects::make_silent] {
         Deployment::run_archived(1, 1, keep_disks, async |app| {
             spoil_segments(app, fault).await;
+            app.slow_down_bucket(0, SECOND / 2);
             let error = app.node(0).close(Some(GRACE)).await.unwrap_err();
             assert!(error.message().contains("Keep its directory"), "{error}");
             assert!(app.head().await.is_complete());
