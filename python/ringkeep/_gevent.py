@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from typing import Any
 
 from ._ringkeep import Completions
@@ -23,6 +24,26 @@ def is_in_pool() -> bool:
     from gevent import get_hub, monkey
 
     return bool(monkey.is_module_patched("threading") and not get_hub().main_hub)
+
+
+def call_aside(function: Callable[[], Any]) -> Any:
+    """Waits for a call in a new thread. Unlike a task of the hub's pool, this lets `gevent.wait()` return."""
+    from gevent import get_hub, monkey
+    from gevent.event import Event
+
+    results = []
+    done = Event()
+
+    def call() -> None:
+        results.append(function())
+        watcher.send()
+
+    watcher = get_hub().loop.async_(ref=False)
+    watcher.start(done.set)
+    monkey.get_original("_thread", "start_new_thread")(call, ())
+    done.wait()
+    watcher.close()
+    return results[0]
 
 
 def waiter() -> Waiter | None:

@@ -70,14 +70,16 @@ def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) ->
             _thread = thread
     # A handler of that thread may need the lock, or one that a calling handler holds.
     if earlier is not None and threading.current_thread().name != earlier.name:
-        earlier.join()
+        # With gevent, only the timeout keeps the hub running.
+        while earlier.is_alive():
+            earlier.join(1)
 
 
 def _forward(listener: _ringkeep.LogListener, receive: Callable[[int, str, str], None]) -> None:
     _signals.leave_to_application()
     # If gevent has patched `threading`, this is a greenlet. It must not block the others.
     hub = _gevent.hub() if "gevent" in sys.modules else None
-    take = listener.take if hub is None else functools.partial(hub.threadpool.apply, listener.take)
+    take = listener.take if hub is None else functools.partial(_gevent.call_aside, listener.take)
     while (record := take()) is not None:
         level, target, message = record
         receive(_LEVELS[level], target, message)

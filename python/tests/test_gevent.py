@@ -55,3 +55,15 @@ def test_a_logger_blocks_no_greenlet(run: Run) -> None:
             print(logged.wait(60))
     """
     assert run(script).stdout == "True\n"
+
+
+def test_a_logger_lets_the_hub_end(run: Run) -> None:
+    script = f"""
+        {PATCH}
+        import gevent, logging, ringkeep
+        for _ in range(2):
+            ringkeep.log_to(logging.getLogger("store"))
+            ringkeep.open().close()
+            print(gevent.wait(timeout=20))
+    """
+    assert run(script).stdout == "True\nTrue\n"

@@ -13,6 +13,8 @@ use ringkeep_base::error::{Error, Result};
 /// The directory of short-lived objects. The collector deletes those that a crash has left.
 pub(crate) const SCRATCH: &str = "scratch";
 const RIVALS: [&str; 3] = ["first", "second", "third"];
+/// The attempts of a write. They last until each rival has had its turn at a server that takes one write a second.
+const WRITE_ATTEMPTS: usize = 12;
 
 /// How a usable server treats conditions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -205,7 +207,7 @@ impl Probe<'_> {
         loop {
             let bytes = Bytes::from(content);
             match self.requests.put(self.name, bytes, condition.clone()).await {
-                Err(error) if is_passing(&error) && attempts < ATTEMPTS => attempts += 1,
+                Err(error) if is_passing(&error) && attempts < WRITE_ATTEMPTS => attempts += 1,
                 answer => return answer,
             }
             env.sleep(backoff.jittered(env)).await;

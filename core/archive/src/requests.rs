@@ -331,6 +331,7 @@ impl Requests {
         let began = self.env.now();
         let mut moved = began;
         let mut received = self.objects.received_bytes();
+        let (mut leapt, mut leapt_to) = (began, received);
         let arrived = Arc::<AtomicUsize>::default();
         let mut request = pin!(ARRIVED_BYTES.scope(Arc::clone(&arrived), request));
         loop {
@@ -382,17 +383,20 @@ impl Requests {
                 }
                 Size::Small(_) => link.patience + link.transfer_time(bytes),
             };
-            let still = self.env.now().saturating_duration_since(moved);
-            let shows_progress = matches!(size, Size::Download(_)) && received.is_some();
+
             if let Some((_, end)) = link.failing.get_mut(name).filter(|(_, end)| !end.passed()) {
                 *end = self.env.deadline(FAILURE_MEMORY);
             }
-            if shows_progress && still >= link.patience {
-                // The time limit of a large download is much longer.
+            if received > leapt_to.map(|bytes| bytes + CRAWL_BYTES as u64) {
+                (leapt, leapt_to) = (self.env.now(), received);
+            }
+            let shows_progress = matches!(size, Size::Download(_)) && received.is_some();
+            if shows_progress && leapt + link.patience <= self.env.now() {
+                // A large download has a much longer time limit, and one that crawls has none.
                 let error = no_answer(name, link.patience);
                 link.note_failure(&self.env, name, error);
             }
-            if still >= limit {
+            if self.env.now().saturating_duration_since(moved) >= limit {
                 let step = if link.slowdowns < SLOWDOWNS_USUAL {
                     2
                 } else {

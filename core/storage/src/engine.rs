@@ -334,6 +334,8 @@ pub struct EngineStats {
     pub torn_bytes: u64,
     /// Damaged places found at startup and since.
     pub damages: u64,
+    /// Whether a read has met damage that still waits for its check or its repair.
+    pub suspects_damage: bool,
     /// Whether the disk is full. Only writes that free space are accepted then.
     pub is_full: bool,
     /// How much of its limit an engine in memory has used, in percent. `None` without a limit.

@@ -34,6 +34,8 @@ const NOT_READY_INTERVAL: Duration = Duration::from_secs(10);
 const LINES_MAX: usize = 4_096;
 /// How long to wait for a slow reader of the last log lines.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the exit waits for the threads of the runtime.
+const THREADS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn run(serve: &Serve) -> Outcome {
     let settings = gather(serve, &Variables::new(std::env::vars_os()))?;
@@ -83,6 +85,8 @@ pub(super) fn run(serve: &Serve) -> Outcome {
         }
         waiting_before = waiting_now;
     }
+    // A thread may hang in a read of a `file://` archive.
+    runtime.shutdown_timeout(THREADS_TIMEOUT);
     outcome.map_err(|failure| tell(failure, serve.json))
 }
 

@@ -255,7 +255,7 @@ impl ProblemMonitor {
                 Check the disk. Load the archive or a backup with \"ringkeep restore --bucket NAME --into NEW\", copy the \
                 keys back, then run \"ringkeep repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
-        } else if !self.has_repaired(stats.damages) {
+        } else if stats.suspects_damage || !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
                 log names the keys. Check the disk";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());

@@ -111,6 +111,11 @@ impl Shared {
 
     /// Lets the file say whether damage is pending. Without it, only a read or the scrub finds that again.
     fn store_suspicion(&self) {
+        // A read can outlast the close, after which the directory is no longer ours.
+        let directory = self.directory.lock();
+        if directory.is_none() {
+            return;
+        }
         let path = self.tables.folder.join(SUSPECTED);
         if self.damage.is_pending() {
             let _best_effort = std::fs::write(&path, "");

@@ -563,6 +563,7 @@ impl Shared {
             sealed,
             background_failures,
             torn_bytes: self.found.torn_bytes,
+            suspects_damage: self.damage.is_pending(),
             damages: self.damage.count(),
             is_full: self.log.reserve.is_spent(),
             memory_percent: None,
