@@ -79,6 +79,8 @@ impl NodeCore {
             defect = None;
         }
         let uploaded = upload_own(&writer, deadline).await;
+        // The next steps may use up that time on a segment that the server does not send.
+        let has_time_to_doubt = deadline.remaining() > DOUBT_TIME;
         if uploaded.is_ok() && defect.is_none() && self.archive_status.has_failure() {
             // The bucket may take writes, and yet fail to read old segments.
             let sampled = deadline.limit(writer.archive.check_newest()).await;
@@ -95,7 +97,7 @@ impl NodeCore {
         if uploaded.is_ok() && writer.archive.known_head().is_some_and(is_last) {
             // The next process merges what is left.
             let _merged = deadline.limit(merge_small_runs(&writer)).await;
-            if defect.is_none() && deadline.remaining() > DOUBT_TIME {
+            if defect.is_none() && has_time_to_doubt {
                 defect = read_back(&writer, deadline).await.err();
             }
         }

@@ -609,6 +609,8 @@ fn a_start_that_ends_after_it_has_mended_a_table_leaves_all_keys_in_doubt() {
     let tables = files(&sample.whole.join("tables").join("tables"));
     let path = sample.without(&tables[0]);
     drop(open(path).unwrap());
+    // A full disk or a failed sync does that.
+    fs::remove_file(path.join("STATE")).unwrap();
     let reported = open(path).unwrap().lost_at_opening();
     assert!((0..COUNT).all(|number| names(&reported, number)));
 }
@@ -636,4 +638,29 @@ fn nothing_is_lost_if_the_files_are_put_back_after_a_refused_start() {
         assert_eq!(engine.lost_at_opening(), []);
         assert!((0..COUNT).all(|number| engine.get(&key(number)).unwrap().is_some()));
     }
+}
+
+#[test]
+fn a_start_without_the_folder_of_the_tables_changes_nothing() {
+    let sample = Sample::after(flushed);
+    let folder = sample.whole.join("tables").join("tables");
+    fs::rename(&folder, &sample.used).unwrap();
+    let refused = open(&sample.whole).unwrap_err();
+    assert!(refused.message().contains("put it back"), "{refused}");
+    fs::rename(&sample.used, &folder).unwrap();
+    let engine = open(&sample.whole).unwrap();
+    assert_eq!(read_all(&engine, "put back"), (Vec::new(), Vec::new()));
+}
+
+#[test]
+fn the_identity_is_not_taken_from_tables_that_an_earlier_start_has_mended() {
+    let sample = Sample::after(flushed);
+    let tables = files(&sample.whole.join("tables").join("tables"));
+    let path = sample.without(&tables[0]);
+    drop(open(path).unwrap());
+    // A failed write does that.
+    fs::remove_dir_all(path.join("own")).unwrap();
+    fs::remove_file(path.join("own.expected")).unwrap();
+    let refused = open(path).unwrap_err();
+    assert!(refused.message().contains("identity"), "{refused}");
 }

@@ -19,6 +19,8 @@ const FORMAT: &str = "FORMAT";
 const STATE: &str = "STATE";
 /// Exists while all data is deleted.
 const ERASING: &str = "ERASING";
+/// Exists from damage that a start has found until it is handled. An empty file needs no space on a full disk.
+const DOUBT: &str = "DOUBT";
 const FORMAT_TEXT: &str = "ringkeep data 1\n";
 /// Folder of the write-ahead log.
 pub(super) const LOG: &str = "log";
@@ -41,8 +43,8 @@ pub(super) enum LastRun {
     Open(String),
     /// Not shut down, but every batch was synced before it was acknowledged. Contains the boot id.
     Synced(String),
-    /// The run has found damage, and may have removed its traces before it was handled. Contains the boot id.
-    Doubt(String),
+    /// The run has found damage, and may have removed its traces before it was handled.
+    Doubt,
     /// The start has missed the metadata files, and has changed nothing. Contains the boot id.
     Refused(String),
 }
@@ -119,11 +121,7 @@ impl Directory {
 
     /// Deletes all data. If this is interrupted, the next `open` completes it.
     pub(super) fn erase(&self) -> Result<()> {
-        let marker = self.path.join(ERASING);
-        // An empty file needs no space on a full disk.
-        File::create(&marker).map_err(|error| Error::io(marker.display(), error))?;
-        files::inherit_owner(&marker);
-        sync_directory(&self.path)?;
+        self.create_marker(ERASING)?;
         for name in [LOG, TABLES, OWN] {
             let folder = self.path.join(name);
             if folder.exists() {
@@ -132,7 +130,8 @@ impl Directory {
         }
         let _absent = fs::remove_file(self.path.join(OWN_EXPECTED));
         self.mark_unknown()?;
-        fs::remove_file(&marker).map_err(|error| Error::io(marker.display(), error))?;
+        self.remove_marker(DOUBT)?;
+        self.remove_marker(ERASING)?;
         self.create_folders()
     }
 
@@ -156,6 +155,9 @@ impl Directory {
 
     /// Reads the marker of the last run.
     pub(super) fn last_run(&self) -> Result<LastRun> {
+        if self.path.join(DOUBT).exists() {
+            return Ok(LastRun::Doubt);
+        }
         let path = self.path.join(STATE);
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
@@ -182,7 +184,6 @@ impl Directory {
             // A copy lacks what the run has written afterwards.
             ["open", boot, ran_at] if ran_at == place => LastRun::Open(boot.to_owned()),
             ["synced", boot, ran_at] if ran_at == place => LastRun::Synced(boot.to_owned()),
-            ["doubt", boot, ..] => LastRun::Doubt(boot.to_owned()),
             ["refused", boot, ..] => LastRun::Refused(boot.to_owned()),
             _ => LastRun::Open(String::new()),
         })
@@ -216,8 +217,8 @@ impl Directory {
     }
 
     /// Records that damage was found, before anything is repaired.
-    pub(super) fn mark_doubt(&self, boot: &str) -> Result<()> {
-        self.mark("doubt", boot)
+    pub(super) fn mark_doubt(&self) -> Result<()> {
+        self.create_marker(DOUBT)
     }
 
     /// Records that the metadata files were missing.
@@ -226,7 +227,18 @@ impl Directory {
     }
 
     fn mark_open(&self, boot: &str) -> Result<()> {
-        self.mark(if self.synced { "synced" } else { "open" }, boot)
+        self.mark(if self.synced { "synced" } else { "open" }, boot)?;
+        if self.path.join(DOUBT).exists() {
+            self.remove_marker(DOUBT)?;
+        }
+        Ok(())
+    }
+
+    fn create_marker(&self, name: &str) -> Result<()> {
+        let marker = self.path.join(name);
+        File::create(&marker).map_err(|error| Error::io(marker.display(), error))?;
+        files::inherit_owner(&marker);
+        sync_directory(&self.path)
     }
 
     fn mark(&self, how: &str, boot: &str) -> Result<()> {
@@ -249,7 +261,11 @@ impl Directory {
 
     /// Removes the marker, which needs no disk space. After a failed fsync, even this boot may lose data.
     pub(super) fn mark_unknown(&self) -> Result<()> {
-        let path = self.path.join(STATE);
+        self.remove_marker(STATE)
+    }
+
+    fn remove_marker(&self, name: &str) -> Result<()> {
+        let path = self.path.join(name);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != IoErrorKind::NotFound => {
                 Err(Error::io(path.display(), error))
@@ -294,10 +310,11 @@ impl LastRun {
     pub(super) fn ran_in(&self, boot: &str) -> bool {
         let boot = boot.replace(char::is_whitespace, "");
         match self {
-            Self::Open(last_boot)
-            | Self::Synced(last_boot)
-            | Self::Doubt(last_boot)
-            | Self::Refused(last_boot) => !boot.is_empty() && *last_boot == boot,
+            Self::Open(last_boot) | Self::Synced(last_boot) | Self::Refused(last_boot) => {
+                !boot.is_empty() && *last_boot == boot
+            }
+            // Damage in the log must not pass for a torn tail, which would cost the intact rest.
+            Self::Doubt => true,
             Self::New | Self::Clean(_) => false,
         }
     }

@@ -28,7 +28,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         if lacks_files {
             return Err(metadata_lost(&damaged_without_files(directory.path())));
         }
-        directory.mark_doubt(&settings.boot)
+        directory.mark_doubt()
     };
     let dropped = Dropped::default();
     let folder = directory.path().join(TABLES);
@@ -50,10 +50,13 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     }
 
     let persisted = tables.persisted();
-    let earlier_loss = earlier_loss(&directory, &last_run, lacks_files, &settings.boot)?;
     // Node metadata has files of its own. If these are missing or behind the tables, its only copy is in the
     // tables and the log. Any loss there is then fatal.
     let has_metadata_files = metadata.covers(persisted);
+    if last_run == LastRun::Doubt && !has_metadata_files {
+        return Err(metadata_lost(&damaged_without_files(directory.path())));
+    }
+    let earlier_loss = earlier_loss(&directory, &last_run, lacks_files, &settings.boot)?;
     if !has_metadata_files {
         metadata
             .take_from(&tables.view(), persisted)
@@ -62,7 +65,6 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let mut stack = Stack::new();
     let log_directory = directory.path().join(LOG);
     let same_boot = last_run.ran_in(&settings.boot);
-
     let expected = ExpectedLog {
         persisted,
         last_run,
@@ -143,14 +145,13 @@ fn earlier_loss(
     let has_lost_files = lacks_files && directory.path().join(OWN_EXPECTED).exists();
     match last_run {
         LastRun::Clean(_) => return Ok(None),
-        LastRun::Doubt(_) if has_lost_files => return Err(logs_lost(directory.path())),
         _ if has_lost_files => {
             directory.mark_refused(boot)?;
             return Err(logs_lost(directory.path()));
         }
-        LastRun::Doubt(_) => {}
+        LastRun::Doubt => {}
         // The operator has chosen to start with what is left.
-        LastRun::Refused(_) if lacks_files => directory.mark_doubt(boot)?,
+        LastRun::Refused(_) if lacks_files => {}
         _ => return Ok(None),
     }
     Ok(Some(Lost {

@@ -53,6 +53,7 @@ impl Tables {
         let files = TableFiles::new(folder.join(FILES), cache_bytes);
         let (view, lost) = match load(&folder, &files) {
             Err(error) if error.kind() == ErrorKind::Corruption => {
+                check_files_folder(&folder)?;
                 doubt()?;
                 let lost = salvage::mend_closed(&folder)?;
                 if lost.is_empty() {
@@ -273,6 +274,18 @@ fn discard<'a>(error: &Error, tables: impl Iterator<Item = &'a Arc<Sstable>>) {
             table.delete();
         }
     }
+}
+
+/// A start without the folder would take all tables off the list, and the next one would delete them if they return.
+fn check_files_folder(folder: &Path) -> Result<()> {
+    let path = folder.join(FILES);
+    if path.exists() {
+        return Ok(());
+    }
+    Err(Error::corrupt(format!(
+        "the folder {} is missing: put it back. To start without its data, create it",
+        path.display()
+    )))
 }
 
 /// Opens the tables that the list on disk names. Writes the first list of a new engine.

@@ -166,7 +166,7 @@ fn the_last_close_fails_if_the_server_does_not_send_a_segment() {
 #[test]
 fn the_status_keeps_naming_a_segment_that_gets_no_answer() {
     const NOTE: &str = "did not answer for segments/";
-    with_three(async |app| {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
         spoil_segments(app, MemoryObjects::make_silent).await;
         let began = app.env.now();
         while !crate::life::notes(app, 0).await.contains(NOTE) {
@@ -177,6 +177,7 @@ fn the_status_keeps_naming_a_segment_that_gets_no_answer() {
             require_note(app, 0, NOTE).await;
             app.env.sleep(SECOND).await;
         }
+        assert!(app.node(0).close(Some(GRACE)).await.is_err());
     });
 }
 
