@@ -8,7 +8,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
 use crate::cursor::{Cursor, fetch};
@@ -211,6 +211,24 @@ impl Archive {
             let mut scrub = Scrub::default();
             self.scrub(&mut scrub, Duration::MAX).await?;
             self.scrub(&mut scrub, Duration::MAX).await
+        })
+    }
+
+    /// Like `check_newest`, but it first looks for the newest segments, which is quick on a slow link, too.
+    ///
+    /// # Errors
+    /// Those of `scrub`.
+    pub fn read_back(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Some(head) = self.known_head() else {
+                return Ok(());
+            };
+            let mut ends = Vec::new();
+            for run in head.runs.iter().rev().take(PARALLEL) {
+                ends.extend(run.segments.last().map(|last| self.read_end(*last)));
+            }
+            try_join_all(ends).await?;
+            self.check_newest().await
         })
     }
 

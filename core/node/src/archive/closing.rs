@@ -79,11 +79,14 @@ impl NodeCore {
             defect = None;
         }
         let uploaded = upload_own(&writer, deadline).await;
-        // The next steps may use up that time on a segment that the server does not send.
         let has_time_to_doubt = deadline.remaining() > DOUBT_TIME;
+        // The next steps must leave time for `read_back`.
+        let early = self
+            .env
+            .deadline(deadline.remaining() * (READ_BACK_PART - 1) / READ_BACK_PART);
         if uploaded.is_ok() && defect.is_none() && self.archive_status.has_failure() {
             // The bucket may take writes, and yet fail to read old segments.
-            let sampled = deadline.limit(writer.archive.check_newest()).await;
+            let sampled = early.limit(writer.archive.check_newest()).await;
             defect = sampled.ok().and_then(Result::err);
         }
         // Another member may have healed it.
@@ -96,7 +99,7 @@ impl NodeCore {
         let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
         if uploaded.is_ok() && writer.archive.known_head().is_some_and(is_last) {
             // The next process merges what is left.
-            let _merged = deadline.limit(merge_small_runs(&writer)).await;
+            let _merged = early.limit(merge_small_runs(&writer)).await;
             if defect.is_none() && has_time_to_doubt {
                 defect = read_back(&writer, deadline).await.err();
             }
@@ -238,7 +241,7 @@ async fn read_back(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     let archive = &writer.archive;
     let end = deadline.min(env.deadline(PATIENCE));
     let mut next_look = env.deadline(end.remaining() / READ_BACK_PART);
-    let mut check = archive.check_newest();
+    let mut check = archive.read_back();
     let mut failure = None;
     loop {
         match next_look.limit(&mut check).await {
@@ -246,7 +249,7 @@ async fn read_back(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
             Ok(Err(error)) => {
                 failure = Some(error);
                 env.sleep(READ_BACK_PAUSE.min(end.remaining())).await;
-                check = archive.check_newest();
+                check = archive.read_back();
             }
             Err(_) => next_look = end.min(env.deadline(READ_BACK_PAUSE)),
         }

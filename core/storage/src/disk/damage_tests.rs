@@ -664,3 +664,27 @@ fn the_identity_is_not_taken_from_tables_that_an_earlier_start_has_mended() {
     let refused = open(path).unwrap_err();
     assert!(refused.message().contains("identity"), "{refused}");
 }
+
+#[test]
+fn every_start_reports_deleted_folders_until_that_is_handled() {
+    for folders in [["log", "tables"], ["log", "own"]] {
+        let sample = Sample::after(|engine| engine.flush().unwrap());
+        let path = &sample.whole;
+        fs::remove_file(path.join("STATE")).unwrap();
+        for folder in folders {
+            fs::remove_dir_all(path.join(folder)).unwrap();
+        }
+        if folders.contains(&"own") {
+            open(path).unwrap_err();
+            fs::remove_file(path.join("own.expected")).unwrap();
+        }
+        for _ in 0..2 {
+            assert!(names(&open(path).unwrap().lost_at_opening(), 0));
+        }
+        know(&open(path).unwrap(), "node/id", "me");
+        let engine = open(path).unwrap();
+        assert!(names(&engine.lost_at_opening(), 0));
+        engine.accept_opening().unwrap();
+        assert!(!path.join("DOUBT").exists() && !path.join("REFUSED").exists());
+    }
+}

@@ -21,6 +21,8 @@ const STATE: &str = "STATE";
 const ERASING: &str = "ERASING";
 /// Exists from damage that a start has found until it is handled. An empty file needs no space on a full disk.
 const DOUBT: &str = "DOUBT";
+/// Exists from a start that has missed the metadata files until a start has them again.
+const REFUSED: &str = "REFUSED";
 const FORMAT_TEXT: &str = "ringkeep data 1\n";
 /// Folder of the write-ahead log.
 pub(super) const LOG: &str = "log";
@@ -45,8 +47,6 @@ pub(super) enum LastRun {
     Synced(String),
     /// The run has found damage, and may have removed its traces before it was handled.
     Doubt,
-    /// The start has missed the metadata files, and has changed nothing. Contains the boot id.
-    Refused(String),
 }
 
 /// A locked data directory. Dropping it releases the lock.
@@ -116,6 +116,10 @@ impl Directory {
             directory.erase()?;
         }
         directory.create_folders()?;
+        // The list of tables is older than any metadata file.
+        if is_empty(&directory.path.join(TABLES))? && !is_empty(&directory.path.join(OWN))? {
+            directory.mark_doubt()?;
+        }
         Ok(directory)
     }
 
@@ -130,6 +134,7 @@ impl Directory {
         }
         let _absent = fs::remove_file(self.path.join(OWN_EXPECTED));
         self.mark_unknown()?;
+        self.remove_marker(REFUSED)?;
         self.remove_marker(DOUBT)?;
         self.remove_marker(ERASING)?;
         self.create_folders()
@@ -184,7 +189,6 @@ impl Directory {
             // A copy lacks what the run has written afterwards.
             ["open", boot, ran_at] if ran_at == place => LastRun::Open(boot.to_owned()),
             ["synced", boot, ran_at] if ran_at == place => LastRun::Synced(boot.to_owned()),
-            ["refused", boot, ..] => LastRun::Refused(boot.to_owned()),
             _ => LastRun::Open(String::new()),
         })
     }
@@ -222,14 +226,24 @@ impl Directory {
     }
 
     /// Records that the metadata files were missing.
-    pub(super) fn mark_refused(&self, boot: &str) -> Result<()> {
-        self.mark("refused", boot)
+    pub(super) fn mark_refused(&self) -> Result<()> {
+        self.create_marker(REFUSED)
+    }
+
+    pub(super) fn was_refused(&self) -> bool {
+        self.path.join(REFUSED).exists()
+    }
+
+    pub(super) fn forget_refusal(&self) -> Result<()> {
+        self.remove_marker(REFUSED)
     }
 
     fn mark_open(&self, boot: &str) -> Result<()> {
         self.mark(if self.synced { "synced" } else { "open" }, boot)?;
-        if self.path.join(DOUBT).exists() {
-            self.remove_marker(DOUBT)?;
+        for name in [REFUSED, DOUBT] {
+            if self.path.join(name).exists() {
+                self.remove_marker(name)?;
+            }
         }
         Ok(())
     }
@@ -310,7 +324,7 @@ impl LastRun {
     pub(super) fn ran_in(&self, boot: &str) -> bool {
         let boot = boot.replace(char::is_whitespace, "");
         match self {
-            Self::Open(last_boot) | Self::Synced(last_boot) | Self::Refused(last_boot) => {
+            Self::Open(last_boot) | Self::Synced(last_boot) => {
                 !boot.is_empty() && *last_boot == boot
             }
             // Damage in the log must not pass for a torn tail, which would cost the intact rest.

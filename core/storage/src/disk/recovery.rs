@@ -53,10 +53,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     // Node metadata has files of its own. If these are missing or behind the tables, its only copy is in the
     // tables and the log. Any loss there is then fatal.
     let has_metadata_files = metadata.covers(persisted);
-    if last_run == LastRun::Doubt && !has_metadata_files {
-        return Err(metadata_lost(&damaged_without_files(directory.path())));
-    }
-    let earlier_loss = earlier_loss(&directory, &last_run, lacks_files, &settings.boot)?;
+    let earlier_loss = earlier_loss(&directory, &last_run, has_metadata_files, lacks_files)?;
     if !has_metadata_files {
         metadata
             .take_from(&tables.view(), persisted)
@@ -135,27 +132,33 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
 /// The loss that an earlier start has found, but not handled. It may concern any key.
 ///
 /// # Errors
-/// `Corruption` if the metadata files have disappeared after a kill.
+/// `Corruption` if the metadata files have disappeared after a kill, or after damage.
 fn earlier_loss(
     directory: &Directory,
     last_run: &LastRun,
+    has_metadata_files: bool,
     lacks_files: bool,
-    boot: &str,
 ) -> Result<Option<Lost>> {
+    if !lacks_files && directory.was_refused() {
+        directory.forget_refusal()?;
+    }
+    let is_in_doubt = *last_run == LastRun::Doubt;
+    if is_in_doubt && !has_metadata_files && !directory.was_refused() {
+        return Err(metadata_lost(&damaged_without_files(directory.path())));
+    }
     let has_lost_files = lacks_files && directory.path().join(OWN_EXPECTED).exists();
-    match last_run {
-        LastRun::Clean(_) => return Ok(None),
-        _ if has_lost_files => {
-            directory.mark_refused(boot)?;
-            return Err(logs_lost(directory.path()));
-        }
-        LastRun::Doubt => {}
+    if has_lost_files && !matches!(last_run, LastRun::Clean(_)) {
+        directory.mark_refused()?;
+        return Err(logs_lost(directory.path()));
+    }
+    if directory.was_refused() {
         // The operator has chosen to start with what is left.
-        LastRun::Refused(_) if lacks_files => {}
-        _ => return Ok(None),
+        directory.mark_doubt()?;
+    } else if !is_in_doubt {
+        return Ok(None);
     }
     Ok(Some(Lost {
-        place: "the last start has found damage, and ended before its repair".to_owned(),
+        place: "a start has found damage or missed files, and has not repaired that".to_owned(),
         ranges: vec![all_bounds()],
     }))
 }
