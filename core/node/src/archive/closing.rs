@@ -40,6 +40,8 @@ const DOUBT_PART: u32 = 6;
 const CHECK_PART: u32 = 20;
 /// The last member reads them for one part in this many of the time that it has left, unless that shows a fault.
 const READ_BACK_PART: u32 = 3;
+/// It reads at least this long, because only then does a request count as unanswered.
+const READ_BACK_TIME_MIN: Duration = Duration::from_secs(7);
 const READ_BACK_PAUSE: Duration = Duration::from_millis(250);
 /// The last member to close merges this many bytes, or twice as many as its process has downloaded.
 const MERGED_BYTES: u64 = 64 << 20;
@@ -240,7 +242,8 @@ async fn read_back(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     let env = &writer.core.env;
     let archive = &writer.archive;
     let end = deadline.min(env.deadline(PATIENCE));
-    let mut next_look = env.deadline(end.remaining() / READ_BACK_PART);
+    let first_wait = READ_BACK_TIME_MIN.max(end.remaining() / READ_BACK_PART);
+    let mut next_look = end.min(env.deadline(first_wait));
     let mut check = archive.read_back();
     let mut failure = None;
     loop {

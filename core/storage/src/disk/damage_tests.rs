@@ -688,3 +688,17 @@ fn every_start_reports_deleted_folders_until_that_is_handled() {
         assert!(!path.join("DOUBT").exists() && !path.join("REFUSED").exists());
     }
 }
+
+#[test]
+fn neither_an_empty_folder_nor_a_refused_start_hides_that_the_tables_are_gone() {
+    let sample = Sample::after(flushed);
+    let path = &sample.whole;
+    fs::remove_file(path.join("STATE")).unwrap();
+    fs::remove_dir_all(path.join("log")).unwrap();
+    fs::remove_dir_all(path.join("tables")).unwrap();
+    fs::create_dir_all(path.join("tables").join("tables")).unwrap();
+    fs::rename(path.join("own"), &sample.used).unwrap();
+    assert_eq!(open(path).unwrap_err().kind(), ErrorKind::Corruption);
+    copy_all(&sample.used, &path.join("own"));
+    assert!(names(&open(path).unwrap().lost_at_opening(), 0));
+}

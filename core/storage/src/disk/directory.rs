@@ -116,11 +116,26 @@ impl Directory {
             directory.erase()?;
         }
         directory.create_folders()?;
-        // The list of tables is older than any metadata file.
-        if is_empty(&directory.path.join(TABLES))? && !is_empty(&directory.path.join(OWN))? {
-            directory.mark_doubt()?;
-        }
+        directory.check_tables_exist()?;
         Ok(directory)
+    }
+
+    /// The list of tables is older than any metadata file. A start without it writes a new one, which hides the loss.
+    fn check_tables_exist(&self) -> Result<()> {
+        if has_files(&self.path.join(TABLES))? {
+            return Ok(());
+        }
+        if has_files(&self.path.join(OWN))? {
+            return self.mark_doubt();
+        }
+        if self.path.join(OWN_EXPECTED).exists() {
+            return Err(Error::corrupt(format!(
+                "the files in {TABLES} and {OWN} of {} are missing: put them back, or start a new node on an empty \
+                directory and remove this one from the cluster",
+                self.path.display()
+            )));
+        }
+        Ok(())
     }
 
     /// Deletes all data. If this is interrupted, the next `open` completes it.
@@ -416,4 +431,16 @@ fn check_contents(path: &Path) -> Result<()> {
 fn is_empty(path: &Path) -> Result<bool> {
     let mut entries = fs::read_dir(path).map_err(|error| Error::io(path.display(), error))?;
     Ok(entries.next().is_none())
+}
+
+/// Whether a folder contains anything but empty folders.
+fn has_files(path: &Path) -> Result<bool> {
+    let fault = |error| Error::io(path.display(), error);
+    for entry in fs::read_dir(path).map_err(fault)? {
+        let path = entry.map_err(fault)?.path();
+        if !path.is_dir() || !is_empty(&path)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
