@@ -214,7 +214,7 @@ impl Archive {
         })
     }
 
-    /// Like `check_newest`, but it first looks for the newest segments, which is quick on a slow link, too.
+    /// Reads the newest segments. It returns the first error at once, so that a time limit hides none.
     ///
     /// # Errors
     /// Those of `scrub`.
@@ -223,12 +223,26 @@ impl Archive {
             let Some(head) = self.known_head() else {
                 return Ok(());
             };
-            let mut ends = Vec::new();
-            for run in head.runs.iter().rev().take(PARALLEL) {
-                ends.extend(run.segments.last().map(|last| self.read_end(*last)));
+            let mut newest = Vec::new();
+            let mut bytes = 0;
+            for segment in head
+                .runs
+                .iter()
+                .rev()
+                .flat_map(|run| run.segments.iter().rev())
+            {
+                if bytes >= INHERITED_BYTES {
+                    break;
+                }
+                bytes += segment.bytes;
+                newest.push(*segment);
             }
-            try_join_all(ends).await?;
-            self.check_newest().await
+            for batch in newest.chunks(PARALLEL) {
+                // This is quick on a slow link, too.
+                try_join_all(batch.iter().map(|segment| self.read_end(*segment))).await?;
+                try_join_all(self.checks(&head, batch)?).await?;
+            }
+            Ok(())
         })
     }
 
@@ -300,12 +314,20 @@ impl Archive {
         head: &Head,
         batch: &[Segment],
     ) -> Result<Vec<Result<()>>> {
+        Ok(join_all(self.checks(head, batch)?).await)
+    }
+
+    fn checks(
+        &self,
+        head: &Head,
+        batch: &[Segment],
+    ) -> Result<Vec<impl Future<Output = Result<()>> + use<>>> {
         let key = head.ledger.key()?;
         let share = self.memory_bytes / PARALLEL as u64;
         let mut checks = Vec::new();
         for segment in batch {
             checks.push(Cursor::new(&self.requests, key, vec![*segment], share).verify());
         }
-        Ok(join_all(checks).await)
+        Ok(checks)
     }
 }
