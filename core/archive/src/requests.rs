@@ -331,7 +331,9 @@ impl Requests {
         let began = self.env.now();
         let mut moved = began;
         let mut received = self.objects.received_bytes();
-        let (mut leapt, mut leapt_to) = (began, received);
+        // The last time at which the link had brought another `CRAWL_BYTES`, and its total then.
+        let mut progress_at = began;
+        let mut progress_bytes = received;
         let arrived = Arc::<AtomicUsize>::default();
         let mut request = pin!(ARRIVED_BYTES.scope(Arc::clone(&arrived), request));
         loop {
@@ -387,11 +389,12 @@ impl Requests {
             if let Some((_, end)) = link.failing.get_mut(name).filter(|(_, end)| !end.passed()) {
                 *end = self.env.deadline(FAILURE_MEMORY);
             }
-            if received > leapt_to.map(|bytes| bytes + CRAWL_BYTES as u64) {
-                (leapt, leapt_to) = (self.env.now(), received);
+            if received > progress_bytes.map(|bytes| bytes + CRAWL_BYTES as u64) {
+                progress_at = self.env.now();
+                progress_bytes = received;
             }
             let shows_progress = matches!(size, Size::Download(_)) && received.is_some();
-            if shows_progress && leapt + link.patience <= self.env.now() {
+            if shows_progress && progress_at + link.patience <= self.env.now() {
                 // A large download has a much longer time limit, and one that crawls has none.
                 let error = no_answer(name, link.patience);
                 link.note_failure(&self.env, name, error);

@@ -623,7 +623,8 @@ fn nothing_is_lost_if_the_files_are_put_back_after_a_refused_start() {
                 engine.close().unwrap();
             }
         });
-        let (path, away) = (&sample.whole, &sample.used);
+        let path = &sample.whole;
+        let away = &sample.used;
         fs::create_dir(away).unwrap();
         for folder in ["own", "log"] {
             fs::rename(path.join(folder), away.join(folder)).unwrap();
