@@ -703,3 +703,15 @@ fn neither_an_empty_folder_nor_a_refused_start_hides_that_the_tables_are_gone() 
     copy_all(&sample.used, &path.join("own"));
     assert!(names(&open(path).unwrap().lost_at_opening(), 0));
 }
+
+#[test]
+fn a_missing_log_is_damage_however_the_last_run_seems_to_have_ended() {
+    let closed: fn(&DiskEngine) = |engine| engine.close().unwrap();
+    for end in [closed, |_| {}] {
+        let sample = Sample::after(end);
+        let path = &sample.whole;
+        fs::remove_file(path.join("STATE")).unwrap();
+        fs::remove_dir_all(path.join("log")).unwrap();
+        assert!(names(&open(path).unwrap().lost_at_opening(), 0));
+    }
+}

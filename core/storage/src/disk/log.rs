@@ -173,6 +173,7 @@ impl Log {
                 .inspect_err(|_| writer.buffer.truncate(before))?;
         }
         writer.next = Lsn(lsn.0 + 1);
+        writer.metadata.synced = self.synced();
         writer.metadata.take(lsn, batch);
         self.applied.store(lsn.0, Ordering::Release);
         Ok((lsn, bytes))
@@ -253,6 +254,15 @@ impl Log {
         let files = self.writer.lock().metadata.cover(lsn);
         if files.iter().any(|file| file.sync_data().is_err()) {
             self.writer.lock().metadata.withdraw();
+        }
+    }
+
+    /// Records in the metadata files how far the log is durable. A write to a full or failing disk could cost these files.
+    pub(super) fn record_synced(&self) {
+        if !self.reserve.is_spent() && !self.is_failing() {
+            let metadata = &mut self.writer.lock().metadata;
+            metadata.synced = self.synced();
+            metadata.record_synced();
         }
     }
 

@@ -78,6 +78,8 @@ pub(super) struct Recalled {
     floor: Lsn,
     /// The last batch recorded in the files; `None` if there are no files.
     last: Option<Lsn>,
+    /// The log or the tables have had all batches up to this one durably.
+    synced: Lsn,
     /// Number of the next file to create.
     next_number: u64,
 }
@@ -133,6 +135,7 @@ impl Recalled {
                 read.take(frame.lsn, key, value);
             }
             read.last = read.last.max(Some(frame.lsn));
+            read.synced = read.synced.max(frame.synced);
             rest = rest.get(frame.len()..).unwrap_or_default();
         }
         read
@@ -154,6 +157,11 @@ impl Recalled {
     /// The last batch recorded in the files.
     pub(super) fn last(&self) -> Option<Lsn> {
         self.last
+    }
+
+    /// The last batch that the files know to be durable.
+    pub(super) fn synced(&self) -> Lsn {
+        self.synced
     }
 
     /// Whether the files are as recent as the tables. Each flush is recorded here before tables change.
@@ -188,6 +196,8 @@ struct Open {
     began: u64,
     /// The latest batch that they record.
     last: Lsn,
+    /// The latest batch that they record as durable.
+    synced: Lsn,
 }
 
 /// Writer of the metadata files, owned by the log writer.
@@ -199,12 +209,15 @@ pub(super) struct MetadataFiles {
     next_number: u64,
     /// Whether the files need an fdatasync.
     unsynced: bool,
+    /// The last durable batch of the log. Each frame records it, so that a start notices a missing log.
+    pub(super) synced: Lsn,
     faults: Faults,
 }
 
 impl MetadataFiles {
     pub(super) fn new(folder: PathBuf, recalled: Recalled, faults: Faults) -> Self {
         let next_number = recalled.next_number;
+        let synced = recalled.synced;
         let entries = recalled.entries.into_iter();
         let known = entries
             .filter_map(|(key, (_, value))| Some((key, value?)))
@@ -216,6 +229,7 @@ impl MetadataFiles {
             open: None,
             next_number,
             unsynced: false,
+            synced,
             faults,
         }
     }
@@ -261,6 +275,15 @@ impl MetadataFiles {
         self.files()
     }
 
+    /// Writes a frame without changes if further batches have become durable.
+    pub(super) fn record_synced(&mut self) {
+        if let Some(open) = &self.open
+            && open.synced < self.synced
+        {
+            self.write(open.last.max(self.synced), &Batch::new());
+        }
+    }
+
     /// Returns the files that need an fdatasync, if any.
     pub(super) fn take_unsynced(&mut self) -> Vec<Arc<LogFile>> {
         if std::mem::take(&mut self.unsynced) {
@@ -281,7 +304,7 @@ impl MetadataFiles {
     fn write(&mut self, lsn: Lsn, changes: &Batch) {
         let written = match &mut self.open {
             Some(open) if open.bytes <= FILE_BYTES.max(open.began * GROWTH) => {
-                open.write(lsn, changes)
+                open.write(lsn, self.synced, changes)
             }
             _ => self.begin(lsn),
         };
@@ -311,6 +334,7 @@ impl MetadataFiles {
             bytes: HEADER_BYTES as u64,
             began: 0,
             last: lsn,
+            synced: Lsn(0),
         };
         for number in first..first + FILES {
             let path = path(folder, number);
@@ -329,7 +353,7 @@ impl MetadataFiles {
         for (key, value) in self.known.0.read().iter() {
             everything.put(key.clone(), value.clone());
         }
-        open.write(lsn, &everything)?;
+        open.write(lsn, self.synced, &everything)?;
         open.began = open.bytes;
         for (file, _) in &open.files {
             file.sync_data()?;
@@ -384,15 +408,17 @@ impl MetadataFiles {
 }
 
 impl Open {
-    fn write(&mut self, lsn: Lsn, changes: &Batch) -> io::Result<()> {
+    fn write(&mut self, lsn: Lsn, synced: Lsn, changes: &Batch) -> io::Result<()> {
+        let synced = synced.min(lsn);
         let mut frame = Vec::new();
         for (file, framing) in &self.files {
             frame.clear();
-            framing.write(&mut frame, lsn, Lsn(0), changes);
+            framing.write(&mut frame, lsn, synced, changes);
             file.write_all_at(&frame, self.bytes)?;
         }
         self.bytes += frame.len() as u64;
         self.last = self.last.max(lsn);
+        self.synced = self.synced.max(synced);
         Ok(())
     }
 }

@@ -67,6 +67,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         last_run,
         same_boot,
         seen: metadata.last(),
+        synced: metadata.synced(),
     };
     let mut apply = |frame: &Frame<'_>| {
         if stack.active.bytes() > settings.memtable_bytes {

@@ -39,15 +39,17 @@ pub(super) struct ExpectedLog {
     pub(super) same_boot: bool,
     /// The last batch recorded in the metadata files.
     pub(super) seen: Option<Lsn>,
+    /// The last batch that they record as durable.
+    pub(super) synced: Lsn,
 }
 
 impl ExpectedLog {
     /// The last batch that the log must contain.
     fn end(&self) -> Lsn {
         match self.last_run {
-            LastRun::Clean(last) => last,
+            LastRun::Clean(last) => last.max(self.synced),
             _ if self.same_boot => self.seen.unwrap_or_default(),
-            _ => Lsn(0),
+            _ => self.synced,
         }
     }
 }

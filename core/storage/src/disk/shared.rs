@@ -512,6 +512,7 @@ impl Shared {
     /// Syncs the log, records a clean shutdown and releases the directory.
     pub(super) fn finish_close(&self) -> Result<()> {
         let synced = self.sync_log();
+        self.log.record_synced();
         let directory = self.directory.lock().take();
         self.log.release_files();
         self.tables.release_files();

@@ -22,6 +22,7 @@ impl Shared {
             return self.log.fail(&deleted());
         }
         self.restore_files();
+        self.log.record_synced();
         if self.tables.lacks_files() {
             self.suspect_damage();
         }
