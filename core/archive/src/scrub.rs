@@ -8,7 +8,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join_all, try_join, try_join_all};
 use tokio::time::Instant;
 
 use crate::cursor::{Cursor, fetch};
@@ -23,6 +23,8 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 const SAMPLE_ROUNDS: u64 = 12;
 /// An earlier process may not have read its newest segments. This many bytes of them are read in the second round.
 const INHERITED_BYTES: u64 = 8 << 20;
+/// The last close looks for this many segments besides those that it reads.
+const SOUGHT_SEGMENTS: usize = 64;
 /// A segment that cannot be read for this long counts as damaged.
 const UNREADABLE_TIME: Duration = Duration::from_secs(30);
 
@@ -214,7 +216,8 @@ impl Archive {
         })
     }
 
-    /// Reads the newest segments. It returns the first error at once, so that a time limit hides none.
+    /// Reads the newest segments, and looks for the oldest. It returns the first error at once, so that a time limit hides
+    /// none.
     ///
     /// # Errors
     /// Those of `scrub`.
@@ -237,12 +240,25 @@ impl Archive {
                 bytes += segment.bytes;
                 newest.push(*segment);
             }
-            for batch in newest.chunks(PARALLEL) {
-                // This is quick on a slow link, too.
-                try_join_all(batch.iter().map(|segment| self.read_end(*segment))).await?;
-                try_join_all(self.checks(&head, batch)?).await?;
-            }
-            Ok(())
+            let mut sought = Vec::from_iter(newest.iter().take(PARALLEL).copied());
+            let older = head.segments().count() - sought.len();
+            sought.extend(head.segments().take(older.min(SOUGHT_SEGMENTS)));
+            // This is quick on a slow link, too.
+            let seeking = async {
+                for batch in sought.chunks(PARALLEL) {
+                    try_join_all(batch.iter().map(|segment| self.read_end(*segment))).await?;
+                }
+                Ok(())
+            };
+            let reading = async {
+                // Nobody has read the last segment of either kind of bucket yet. So each has the link to itself.
+                let (last, earlier) = newest.split_at(newest.len().min(2));
+                for batch in last.chunks(1).chain(earlier.chunks(PARALLEL)) {
+                    try_join_all(self.checks(&head, batch)?).await?;
+                }
+                Ok(())
+            };
+            try_join(seeking, reading).await.map(drop)
         })
     }
 

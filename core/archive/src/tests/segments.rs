@@ -252,3 +252,19 @@ async fn a_busy_archive_needs_at_most_30_uploads_a_minute_and_no_listing() {
     assert!(after.puts - before.puts <= 12 * 30);
     assert_eq!((after.gets - before.gets, after.lists), (128, before.lists));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_back_notices_a_missing_oldest_segment_behind_many_new_bytes() {
+    let fixture = Fixture::new(1).await;
+    fixture.commit(&[("old", put("1"))]).await;
+    let oldest = fixture.names(SEGMENTS).remove(0);
+    for _ in 0..20 {
+        fixture
+            .commit(&[("new", put(fixture.noise(450_000)))])
+            .await;
+    }
+    fixture.archive.read_back().await.unwrap();
+    fixture.objects.remove(&oldest);
+    let error = fixture.archive.read_back().await.unwrap_err();
+    assert!(error.message().contains(&oldest), "{error}");
+}

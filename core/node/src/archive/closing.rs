@@ -100,8 +100,7 @@ impl NodeCore {
         }
         let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
         if uploaded.is_ok() && writer.archive.known_head().is_some_and(is_last) {
-            // The next process merges what is left.
-            let _merged = early.limit(merge_small_runs(&writer)).await;
+            defect = defect.or(merge_until(&writer, early).await.err());
             if defect.is_none() && has_time_to_doubt {
                 defect = read_back(&writer, deadline).await.err();
             }
@@ -222,6 +221,28 @@ async fn remove_damage(writer: &HeadWriter, deadline: Deadline) -> Result<bool> 
         Ok(())
     };
     writer.change(&remove).await.map(|_| true)
+}
+
+/// Merges runs, and leaves the rest to the next process. Fails only for damage that no further attempt gets past.
+async fn merge_until(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
+    let env = &writer.core.env;
+    let mut doubt = None;
+    let mut met = Ok(());
+    loop {
+        match deadline.limit(merge_small_runs(writer)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) if is_damage(&error) => met = Err(error),
+            _ => return met,
+        }
+        // The server may have erred for a moment.
+        if doubt
+            .get_or_insert_with(|| env.deadline(DOUBT_TIME))
+            .passed()
+        {
+            return met;
+        }
+        env.sleep(READ_BACK_PAUSE.min(deadline.remaining())).await;
+    }
 }
 
 /// Processes that live briefly would otherwise leave more runs with each start.
