@@ -32,6 +32,7 @@ let keepAliveTimer
 /** Time of the first local operation in this turn of the event loop. */
 let turnBegan
 let local = 0
+let isCorked = false
 
 /**
  * Whether the next local operation must wait for a turn of the event loop. Resolved promises alone would
@@ -121,7 +122,20 @@ function later(id, signal, codec, finish) {
     }
     pending.set(id, operation)
     hold()
+    if (pending.size > 1 && !isCorked) cork()
   })
+}
+
+/** Lets the further calls of this turn of the event loop share their frames. */
+function cork() {
+  isCorked = true
+  loop.cork()
+  setImmediate(uncork)
+}
+
+function uncork() {
+  isCorked = false
+  loop.uncork()
 }
 
 /** Callback of the completion queue. */

@@ -95,10 +95,7 @@ impl ThreadState {
         id: u32,
         operation: impl FnOnce() -> Result<Op<T>>,
     ) -> i64 {
-        let started = guard(|| match operation()?.now() {
-            Ok(result) => Ok(Started::Ready(result)),
-            Err(pending) => Ok(pending.start_elsewhere(&self.shared.queue, self.completion(id))),
-        });
+        let started = guard(|| Ok(operation()?.start(&self.shared.queue, self.completion(id))));
         self.started(id, started)
     }
 
@@ -228,6 +225,18 @@ impl EventLoop {
         finished.clear();
         shared.state.lock().finished = finished;
         length
+    }
+
+    /// Lets the next calls of this thread share their frames, until `uncork`.
+    #[napi]
+    pub fn cork(&self) {
+        ringkeep_surface::cork();
+    }
+
+    /// Sends the calls since `cork`.
+    #[napi]
+    pub fn uncork(&self) {
+        ringkeep_surface::uncork();
     }
 
     /// Returns the reply that did not fit into the shared buffer.

@@ -19,6 +19,7 @@ pub mod exit;
 mod feed;
 mod in_flight;
 mod jobs;
+mod lazy_task;
 mod mirror;
 mod op;
 mod task;
@@ -52,6 +53,7 @@ pub use ringkeep_base::secrets::redact;
 pub use ringkeep_base::settings::{Durability, Settings, TlsSettings};
 pub use ringkeep_base::sync;
 pub use ringkeep_host::{fork, log};
+pub use ringkeep_peers::{cork, uncork};
 pub use ringkeep_ring::Consistency;
 pub use ringkeep_store::{
     Condition, Context, Entry, MemberInfo, ReadOptions, Receipt, ScanItem, ScanOptions, Status,

@@ -12,6 +12,7 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 use crate::in_flight::InFlight;
+use crate::lazy_task::LazyTask;
 use crate::park::Parker;
 use crate::queue::Queue;
 use crate::scope::Scope;
@@ -66,16 +67,16 @@ pub enum Started<T> {
 /// Handle to a running operation. Dropping it does not cancel the operation.
 // The fields are the id of the process that started the task, and the task. `None` if no task was started.
 #[derive(Clone, Debug)]
-pub struct Ticket(Option<(u32, tokio::task::AbortHandle)>);
+pub struct Ticket(Option<(u32, Arc<LazyTask>)>);
 
 impl Ticket {
     /// Requests cancellation. The completion still runs exactly once, with `Canceled`, or with the result if
     /// the operation finished first.
     pub fn cancel(&self) {
-        if let Some((pid, abort)) = &self.0
+        if let Some((pid, task)) = &self.0
             && *pid == fork::pid()
         {
-            abort.abort();
+            task.cancel();
         }
     }
 }
@@ -162,7 +163,7 @@ impl<T: Send + 'static> Op<T> {
         if let Err(error) = open.check() {
             return Ok(Err(error));
         }
-        match open.poll_unwatched() {
+        match open.begin(Waker::noop()) {
             Poll::Ready(result) => Ok(result),
             Poll::Pending => Err(Self(Body::Open(open))),
         }
@@ -179,9 +180,10 @@ impl<T: Send + 'static> Op<T> {
             Body::Ended(result) => return Started::Ready(result),
             Body::Open(open) => open,
         };
-        match open.first_poll(queue) {
+        let task = LazyTask::new(open.scope.handle());
+        match open.first_poll(queue, &task) {
             Poll::Ready(result) => Started::Ready(result),
-            Poll::Pending => match open.spawn(queue, done) {
+            Poll::Pending => match open.continue_in(task, queue, done) {
                 Ok(ticket) => Started::Pending(ticket),
                 Err((error, _)) => Started::Ready(Err(error)),
             },
@@ -253,12 +255,15 @@ impl<T: Send + 'static> Op<T> {
         let scope = Arc::clone(&open.scope);
         let _slot = (open.kind != Kind::Lifecycle).then(|| OperationSlot::take(&scope.in_flight));
         open.check()?;
-        match open.first_poll(queue) {
+        let task = LazyTask::new(open.scope.handle());
+        match open.first_poll(queue, &task) {
             Poll::Ready(result) => {
                 queue.push(Box::new(move || done(result)));
                 Ok(Ticket(None))
             }
-            Poll::Pending => open.spawn(queue, done).map_err(|(error, _)| error),
+            Poll::Pending => open
+                .continue_in(task, queue, done)
+                .map_err(|(error, _)| error),
         }
     }
 }
@@ -331,36 +336,52 @@ impl<T> Open<T> {
         }
     }
 
-    fn first_poll(&mut self, queue: &Queue) -> Poll<Result<T>> {
+    fn first_poll(&mut self, queue: &Queue, task: &Arc<LazyTask>) -> Poll<Result<T>> {
         if let Err(error) = self.check() {
             return Poll::Ready(Err(error));
         }
         if queue.is_forked() {
             return Poll::Ready(Err(runtime::forked()));
         }
-        self.poll_unwatched()
+        self.begin(&Waker::from(Arc::clone(task)))
     }
 
-    /// Polls without a waker. The caller must poll again at once if the future is pending, so no wake-up is
-    /// lost.
-    fn poll_unwatched(&mut self) -> Poll<Result<T>> {
+    /// Polls on the thread of the caller. After a waker that does nothing, the caller must poll again at once.
+    fn begin(&mut self, waker: &Waker) -> Poll<Result<T>> {
         self.has_begun = true;
         let _inside = self.scope.handle().enter();
-        Self::poll(&mut self.future, &mut Context::from_waker(Waker::noop()))
+        Self::poll(&mut self.future, &mut Context::from_waker(waker))
     }
 }
 
 impl<T: Send + 'static> Open<T> {
     fn spawn<F: FnOnce(Result<T>) + Send + 'static>(
-        mut self,
+        self,
         queue: &Arc<Queue>,
         done: F,
     ) -> Result<Ticket, (Error, F)> {
-        // Reserve before the checks: a concurrent close either fails them or waits for this reservation.
-        let scope = Arc::clone(&self.scope);
-        let _in_queue = OperationSlot::take(&queue.in_flight);
-        let _in_scope =
-            (self.kind != Kind::Lifecycle).then(|| OperationSlot::take(&scope.in_flight));
+        let task = LazyTask::woken(self.scope.handle());
+        self.continue_in(task, queue, done)
+    }
+
+    fn continue_in<F: FnOnce(Result<T>) + Send + 'static>(
+        mut self,
+        task: Arc<LazyTask>,
+        queue: &Arc<Queue>,
+        done: F,
+    ) -> Result<Ticket, (Error, F)> {
+        // Register before the checks: a concurrent close either fails them or cancels the task.
+        let mut completion = Completion {
+            done: None,
+            kind: self.kind,
+            retry: self.retry.clone(),
+            in_queue: queue.in_flight.begin(Some(&task)),
+            in_scope: (self.kind != Kind::Lifecycle)
+                .then(|| self.scope.in_flight.begin(Some(&task))),
+            queue: Arc::clone(queue),
+            scope: Arc::clone(&self.scope),
+            result: std::marker::PhantomData,
+        };
         if queue.is_closed() {
             let text = "the completion queue was closed: open a new one";
             let may_have_written = self.has_begun && self.kind == Kind::Write;
@@ -370,54 +391,26 @@ impl<T: Send + 'static> Open<T> {
         if let Err(error) = self.check_not_ended() {
             return Err((error, done));
         }
-        let Some(future) = self.future.take() else {
-            return Ok(Ticket(None));
-        };
-        let completion = Completion {
-            done: Some(done),
-            kind: self.kind,
-            retry: self.retry.clone(),
-            in_queue: queue.in_flight.begin(),
-            in_scope: (self.kind != Kind::Lifecycle).then(|| self.scope.in_flight.begin()),
-            queue: Arc::clone(queue),
-            scope: Arc::clone(&self.scope),
-            result: std::marker::PhantomData,
-        };
-        let in_queue = completion.in_queue;
-        let in_scope = completion.in_scope;
-        let task = OperationTask {
-            future: Some(future),
+        completion.done = Some(done);
+        task.start(Box::pin(OperationTask {
+            future: self.future.take(),
             completion: Some(completion),
-        };
-        let abort = spawn_boxed(&self.scope, Box::pin(task));
-        queue.in_flight.register(in_queue, abort.clone());
-        if let Some(in_scope) = in_scope {
-            self.scope.in_flight.register(in_scope, abort.clone());
-        }
-        // A close during the spawn could not cancel this task, because the task was not registered yet.
-        if queue.is_closed() || self.check_not_ended().is_err() {
-            abort.abort();
-        }
-        Ok(Ticket(Some((fork::pid(), abort))))
+        }));
+        Ok(Ticket(Some((fork::pid(), task))))
     }
-}
-
-/// Starts a task. It is boxed, so that tokio's code for it is compiled once, and not for each operation of each binding.
-fn spawn_boxed(scope: &Scope, task: BoxFuture<'static, ()>) -> tokio::task::AbortHandle {
-    scope.handle().spawn(task).abort_handle()
 }
 
 /// A reservation in `InFlight`, held while an operation is being started.
 struct OperationSlot<'a> {
     in_flight: &'a InFlight,
-    id: u64,
+    id: usize,
 }
 
 impl<'a> OperationSlot<'a> {
     fn take(in_flight: &'a InFlight) -> Self {
         Self {
             in_flight,
-            id: in_flight.begin(),
+            id: in_flight.begin(None),
         }
     }
 }
@@ -474,8 +467,8 @@ struct Completion<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> {
     done: Option<F>,
     kind: Kind,
     retry: Option<String>,
-    in_queue: u64,
-    in_scope: Option<u64>,
+    in_queue: usize,
+    in_scope: Option<usize>,
     queue: Arc<Queue>,
     scope: Arc<Scope>,
     result: std::marker::PhantomData<fn(T)>,
@@ -489,10 +482,6 @@ impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Completion<T, F> 
     fn complete(&mut self, result: Result<T>) {
         let Some(done) = self.done.take() else { return };
         self.queue.push(Box::new(move || done(result)));
-        self.queue.in_flight.remove(self.in_queue);
-        if let Some(in_scope) = self.in_scope {
-            self.scope.in_flight.remove(in_scope);
-        }
     }
 
     fn reason(&self) -> Error {
@@ -511,6 +500,10 @@ impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Drop for Completi
         if self.done.is_some() {
             let error = self.reason().maybe_applied_if(self.kind == Kind::Write);
             self.complete(Err(repeated(self.retry.as_deref(), error)));
+        }
+        self.queue.in_flight.remove(self.in_queue);
+        if let Some(in_scope) = self.in_scope {
+            self.scope.in_flight.remove(in_scope);
         }
     }
 }

@@ -35,6 +35,11 @@ pub trait WallClock: Send + Sync + fmt::Debug {
         Time::from_unix_ms(self.unix_ms())
     }
 
+    /// Like `time`, for a caller that has just read the uptime.
+    fn time_at(&self, _uptime: Duration) -> Time {
+        self.time()
+    }
+
     /// The time since the machine booted, including suspends. `None` stands for the runtime's clock.
     fn uptime(&self) -> Option<Duration> {
         None
@@ -84,6 +89,12 @@ impl Deadline {
     #[inline]
     pub fn age(self) -> Duration {
         tokio::time::Instant::now().saturating_duration_since(self.made)
+    }
+
+    /// When the deadline was set.
+    #[must_use]
+    pub fn made(self) -> tokio::time::Instant {
+        self.made
     }
 
     /// Whether the deadline has passed.
@@ -300,9 +311,15 @@ impl Env {
     #[must_use]
     #[inline]
     pub fn reading(&self) -> Reading {
-        Reading {
-            wall: self.time(),
-            uptime: self.uptime(),
+        match self.wall.uptime() {
+            Some(uptime) => Reading {
+                wall: self.wall.time_at(uptime),
+                uptime,
+            },
+            None => Reading {
+                wall: self.time(),
+                uptime: self.uptime(),
+            },
         }
     }
 

@@ -102,6 +102,8 @@ bugs! {
     DoubtedReplicasVote,
     /// An acknowledgement from before a read's arrival confirms the leader for this read.
     OldConfirmations,
+    /// A replica confirms a leader although it has promised a later term.
+    ConfirmsAnyTerm,
     /// A replica counts as up to date after the first page of a catch-up.
     AdoptsPartOfACopy,
     /// A replica that is partly updated becomes the leader.

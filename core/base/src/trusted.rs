@@ -53,8 +53,12 @@ impl WallClock for TrustedClock {
     }
 
     fn time(&self) -> Time {
+        self.time_at(self.system.uptime())
+    }
+
+    fn time_at(&self, uptime: Duration) -> Time {
         let origin = self.origin.load(Ordering::Acquire);
-        let cluster = Time(origin.wrapping_add(Time::from_duration(self.system.uptime()).0));
+        let cluster = Time(origin.wrapping_add(Time::from_duration(uptime).0));
         let system = self.system.time();
         let agrees = system.unix_ms().abs_diff(cluster.unix_ms()) <= TOLERANCE_MS;
         planted!(JumpsBelieved => return system);

@@ -131,6 +131,7 @@ impl Call {
     }
 
     /// The arguments that are keys.
+    #[inline]
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.command.spec().keys.among(&self.arguments)
     }
@@ -213,12 +214,9 @@ impl Call {
                 Restore | Revert | Acquire | Renew | Release | Collect
             ) && is_inner_key(key)
         };
-        for key in self.keys() {
-            if !is_allowed(key) {
-                check_key(key, key_bytes_max)?;
-            }
-        }
-        Ok(())
+        self.keys()
+            .filter(|key| !is_allowed(key))
+            .try_for_each(|key| check_key(key, key_bytes_max))
     }
 
     /// The expiry of a value that replaces a changed one.
@@ -302,5 +300,15 @@ pub fn number(text: &[u8]) -> Option<i64> {
     if !is_plain {
         return None;
     }
-    std::str::from_utf8(text).ok()?.parse().ok()
+    let (sign, digits) = match text {
+        [] | [b'-'] => return None,
+        [b'-', digits @ ..] => (-1, digits),
+        digits => (1, digits),
+    };
+    let mut sum = 0_i64;
+    for digit in digits {
+        let digit = i64::from(char::from(*digit).to_digit(10)?);
+        sum = sum.checked_mul(10)?.checked_add(sign * digit)?;
+    }
+    Some(sum)
 }

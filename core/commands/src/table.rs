@@ -77,7 +77,23 @@ pub fn takes(arity: i64, arguments: usize) -> bool {
 
 impl Keys {
     /// Selects the keys among the arguments of a command, which do not include its name.
+    #[inline]
     pub fn among(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+        let (mut first, mut others, step) = match self {
+            Self::First => (arguments.first(), &[][..], 1),
+            _ => self.places(arguments),
+        };
+        std::iter::from_fn(move || {
+            first.take().or_else(|| {
+                let key = others.first()?;
+                others = others.get(step..).unwrap_or_default();
+                Some(key)
+            })
+        })
+    }
+
+    /// A key that stands apart, the arguments with the other keys, and the distance between those.
+    fn places(self, arguments: &[Bytes]) -> (Option<&Bytes>, &[Bytes], usize) {
         let count = |at: usize| {
             arguments
                 .get(at)
@@ -106,9 +122,12 @@ impl Keys {
         } else {
             None
         };
-        first
-            .into_iter()
-            .chain(arguments.iter().skip(from).step_by(step).take(most))
+        let others = arguments.get(from..).unwrap_or_default();
+        (
+            first,
+            others.get(..most.saturating_mul(step)).unwrap_or(others),
+            step,
+        )
     }
 }
 

@@ -241,7 +241,7 @@ pub(crate) struct NodeCore {
     hlc: Arc<Hlc>,
     lease: Arc<Lease>,
     peers: Arc<Peers>,
-    router: Router,
+    router: Arc<Router>,
     events: Arc<Events>,
     sessions: Arc<Sessions>,
     /// The address for other nodes. Empty until this node listens.

@@ -169,6 +169,18 @@ impl Circuit {
         )
     }
 
+    /// Whether the circuit is closed at any time, so that the caller need not read the clock.
+    pub(super) fn is_idle(&self) -> bool {
+        self.under_way.load(Ordering::Relaxed) == 0 && self.open_until.load(Ordering::Relaxed) == 0
+    }
+
+    /// Whether requests are in flight, and none was answered within the usual time.
+    pub(super) fn is_overdue(&self, now: impl FnOnce() -> u64) -> bool {
+        self.under_way.load(Ordering::Relaxed) > 0
+            && now().saturating_sub(self.silent_since.load(Ordering::Relaxed))
+                > nanos(self.hedge().max(INITIAL_LATENCY))
+    }
+
     /// Whether other members should be asked first.
     pub(super) fn is_open(&self, now: u64) -> bool {
         if self.open_until.load(Ordering::Relaxed) > now {

@@ -36,5 +36,5 @@ pub use source::TopologySource;
 pub use source::{current, no_cluster};
 pub use tasks::TaskWatch;
 pub use tasks::{TASK_WAITS, ask_member, await_task, cancel_task, find_task, follow, task_report};
-pub use transactions::{BATCH_CALLS_MAX, Round, rounds};
+pub use transactions::{BATCH_CALLS_MAX, Round, cork, rounds, uncork};
 pub use transactions::{LocalReplica, TransactRequest, TransactResults};

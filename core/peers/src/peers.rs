@@ -241,11 +241,9 @@ impl Peers {
     #[must_use]
     pub fn avoided(&self, node: NodeNumber) -> bool {
         self.relay.is_none()
-            && self
-                .members
-                .read()
-                .get(&node)
-                .is_some_and(|member| member.circuit.is_open(self.nanos()))
+            && self.members.read().get(&node).is_some_and(|member| {
+                !member.circuit.is_idle() && member.circuit.is_open(self.nanos())
+            })
     }
 
     /// Whether a write sent to this member may get lost: its last request failed or was abandoned, or it lost
@@ -327,6 +325,15 @@ impl Peers {
         usual.max().unwrap_or(INITIAL_LATENCY)
     }
 
+    /// The usual round trip to a member. `None` if it has failed, or is unusually slow.
+    #[must_use]
+    pub fn latency(&self, node: NodeNumber) -> Option<Duration> {
+        let members = self.members.read();
+        let circuit = &members.get(&node)?.circuit;
+        let answers = !circuit.is_doubted() && !circuit.is_overdue(|| self.nanos());
+        answers.then(|| circuit.hedge())
+    }
+
     /// The member that receives requests to this one: the relay if there is one, else itself.
     fn member(&self, node: NodeNumber) -> Option<Member> {
         self.relay
@@ -355,6 +362,16 @@ impl Peers {
         request: Request,
         deadline: Deadline,
     ) -> Result<Response> {
+        self.start_call(node, request, deadline).await
+    }
+
+    /// Like `call`, but it sends at once. So its future does not hold the request.
+    pub(super) fn start_call(
+        &self,
+        node: NodeNumber,
+        request: Request,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Response>> + use<> {
         let (sender, reply) = oneshot::channel();
         self.submit(
             node,
@@ -362,9 +379,11 @@ impl Peers {
             deadline,
             Box::new(move |result| drop(sender.send(result))),
         );
-        reply
-            .await
-            .unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
+        async move {
+            reply
+                .await
+                .unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
+        }
     }
 
     /// Like `call`, for a request that the member may hold back. Its silence says nothing about the member's health.

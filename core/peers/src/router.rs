@@ -11,7 +11,7 @@ use super::peers::Peers;
 use super::request::{KeyRequest, KeyTarget};
 use super::session::Session;
 use super::source::{TopologySource, current};
-use super::transactions::Links;
+use super::transactions::Queues;
 use ringkeep_base::Backoff;
 use ringkeep_base::budget;
 use ringkeep_base::env::Deadline;
@@ -35,7 +35,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(20);
 pub struct Router {
     pub(super) env: ringkeep_base::Env,
     pub(super) session: Session,
-    pub(super) links: Links,
+    pub(super) queues: Queues,
     pub(super) peers: Arc<Peers>,
     pub(super) source: Arc<dyn TopologySource>,
     pub(super) data_centre: Option<String>,
@@ -87,17 +87,17 @@ impl Router {
         source: Arc<dyn TopologySource>,
         data_centre: Option<String>,
         try_timeout: Duration,
-    ) -> Self {
+    ) -> Arc<Self> {
         let session = Session::new(env.trace().0);
-        Self {
+        Arc::new(Self {
             env,
             session,
-            links: Links::default(),
+            queues: Queues::default(),
             peers,
             source,
             data_centre,
             try_timeout,
-        }
+        })
     }
 
     /// Lets an owner of the key coordinate a request, or a fallback if the request is sloppy. Returns `None` if

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hashbrown::HashMap;
+use rustc_hash::FxBuildHasher;
 use tokio::time::Instant;
 
 use ringkeep_base::ids::{NodeNumber, Time};
@@ -23,8 +25,8 @@ pub(super) struct Session {
     slots: Mutex<Slots>,
     /// The clock of the last answer, and its arrival. Each answer replaces it, so that a wrong clock is not kept.
     clock: Mutex<Option<(Time, Instant)>>,
-    /// The last known leader of each shard.
-    leaders: RwLock<BTreeMap<ShardId, NodeNumber>>,
+    /// The last known leader of each shard. The order of this map is never used.
+    leaders: RwLock<HashMap<ShardId, NodeNumber, FxBuildHasher>>,
     /// The times that leaders have demanded, mostly because a wrong clock has left their versions ahead.
     pub(super) floors: RwLock<BTreeMap<ShardId, Time>>,
 }

@@ -46,7 +46,9 @@ impl Topology {
     #[must_use]
     pub fn leaders(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
         let alive = |mut owners: Nodes| {
-            owners.retain(|node| !self.is_removed(*node));
+            if !self.departing.is_empty() {
+                owners.retain(|node| !self.is_removed(*node));
+            }
             owners
         };
         let present = alive(self.replica_set(partition, bucket).present());

@@ -16,16 +16,7 @@ impl Placement {
     pub fn merged(&self, partition: PartitionId) -> impl Iterator<Item = NodeNumber> + '_ {
         let at = usize::from(partition.0);
         // One data centre has no `order`, and its list is the result. So only one of `plain` and `merged` has nodes.
-        let plain = if self.order.is_empty() {
-            self.lists.values().next()
-        } else {
-            None
-        };
-        let plain = plain
-            .and_then(|lists| lists.get(at))
-            .into_iter()
-            .flatten()
-            .copied();
+        let plain = self.only_list(partition).iter().copied();
         let order = self.order.get(at).map_or(&[][..], Vec::as_slice);
         let merged = order
             .iter()
@@ -46,6 +37,16 @@ impl Placement {
         plain.chain(merged)
     }
 
+    /// The list of a partition if there is one data centre. Otherwise it is empty.
+    fn only_list(&self, partition: PartitionId) -> &[NodeNumber] {
+        match self.lists.first_key_value() {
+            Some((_, lists)) if self.order.is_empty() => lists
+                .get(usize::from(partition.0))
+                .map_or(&[], Vec::as_slice),
+            _ => &[],
+        }
+    }
+
     /// Returns the list of a partition in one data centre.
     #[must_use]
     pub fn list(&self, data_centre: &str, partition: PartitionId) -> &[NodeNumber] {
@@ -59,6 +60,10 @@ impl Placement {
     #[must_use]
     pub fn owners(&self, partition: PartitionId, replicas: &Replicas) -> Nodes {
         match replicas {
+            Replicas::Count(count) if self.order.is_empty() => {
+                let list = self.only_list(partition);
+                Nodes::from_slice(list.get(..usize::from(*count)).unwrap_or(list))
+            }
             Replicas::Count(count) => self.merged(partition).take(usize::from(*count)).collect(),
             Replicas::PerDc(counts) => counts
                 .iter()

@@ -407,6 +407,11 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// `Io` after a failed fdatasync. No later batch is reported as durable then.
     fn synced(&self, lsn: Lsn) -> BoxFuture<'_, Result<()>>;
 
+    /// The last durable batch.
+    fn last_synced(&self) -> Lsn {
+        self.stats().synced
+    }
+
     /// The durability mode: when writes are acknowledged.
     fn durability(&self) -> Durability;
 

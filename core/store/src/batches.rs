@@ -69,11 +69,12 @@ impl Bucket {
         calls: &[Call],
         many: Many,
     ) -> Vec<Option<Result<Replied>>> {
-        let mut results = vec![None; calls.len()];
+        let mut results = Vec::new();
+        results.resize_with(calls.len(), || None);
         // The shards with a command that must run by itself. Their later commands must not overtake it.
         let mut stopped = BTreeSet::new();
         for round in rounds(&resolved.topology, resolved.id, calls) {
-            let mut transactions = Transactions::new();
+            let mut transactions = Transactions::with_capacity(round.transactions.len());
             let mut sent = Vec::with_capacity(round.transactions.len());
             let mut remaining = round.indexes.as_slice();
             for transaction in round.transactions {
@@ -199,7 +200,10 @@ impl Bucket {
             .buffer_unordered(super::many::CONCURRENCY)
             .collect::<()>()
             .await;
-        results.into_iter().flatten().collect()
+        results
+            .into_iter()
+            .map(|result| result.expect("each call has run together or alone"))
+            .collect()
     }
 
     /// Runs commands one after the other, and fills in their results.

@@ -58,6 +58,16 @@ pub(super) async fn read(
         caller: caller(options.event_loop),
         stale,
     };
+    if !resolved.settings()?.local_reads && resolved.n > 1 && resolved.topology.members.len() > 1 {
+        // No value is at hand.
+        let calls: Vec<_> = keys.iter().cloned().map(Call::get).collect();
+        let replies = bucket.run_each(&resolved, &calls, many).await;
+        let results = replies
+            .into_iter()
+            .map(|replied| strong::found(replied?.0))
+            .collect();
+        return Some((resolved, results));
+    }
     let mut local = Vec::with_capacity(keys.len());
     for keys in keys.chunks(4 * CONCURRENCY) {
         if !local.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringkeep_base::hlc::Reading;
 use smallvec::{SmallVec, smallvec};
 
 use super::StrongDeps;
@@ -43,8 +44,12 @@ impl Appender {
     }
 
     /// A version after `floor`. The node's clock does not adopt `floor`, which may come from a wrong clock.
-    pub(crate) fn next_version(&self, floor: Time) -> std::result::Result<Time, LeaseNeeded> {
-        let minted = self.deps.hlc.mint(self.deps.env.reading(), Time(0))?;
+    pub(crate) fn next_version(
+        &self,
+        now: Reading,
+        floor: Time,
+    ) -> std::result::Result<Time, LeaseNeeded> {
+        let minted = self.deps.hlc.mint(now, Time(0))?;
         Ok(minted.max(floor.next()))
     }
 

@@ -496,7 +496,10 @@ impl Elections {
             )?;
         }
         let before = state.backlog.position();
-        let first = match self.appender.next_version(before.version) {
+        let first = match self
+            .appender
+            .next_version(self.deps.env.reading(), before.version)
+        {
             Ok(first) => first,
             Err(needed) => return Ok(Begun::Lease(needed.0)),
         };

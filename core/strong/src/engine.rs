@@ -21,6 +21,7 @@ impl BucketEngine for Strong {
         env.spawn(Arc::clone(&self.maintenance).run(Arc::clone(topologies)));
         env.spawn(Arc::clone(&self.replicas.outcomes).expire(env.clone()));
         env.spawn(Arc::clone(&self.replicator).announce_commits());
+        env.spawn(Arc::clone(&self.replicator).send_deferred());
         env.spawn(Evictor::new(&self.leader).run(Arc::clone(topologies)));
         env.spawn(Pruner::new(&self.replicas).run());
         env.spawn(Arc::clone(&self.maintenance.transfers).balance_leaders());

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ringkeep_base::settings::Durability;
+use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use super::StrongDeps;
@@ -35,13 +37,13 @@ struct Applied {
 #[derive(Default)]
 struct Group<'a> {
     batch: Batch,
-    shards: Vec<(MutexGuard<'a, State>, &'a Update)>,
+    shards: SmallVec<[(MutexGuard<'a, State>, &'a Update); 4]>,
     /// The number of answers before those of this group.
     first: usize,
 }
 
 impl<'a> Group<'a> {
-    /// Adds an update if it only extends the log of its shard, or changes nothing.
+    /// Adds an update if it only extends the log of its shard, or has no batches.
     fn add(
         &mut self,
         shard: &'a Shard,
@@ -61,7 +63,8 @@ impl<'a> Group<'a> {
         applied.answers.push(Updated::Done);
         applied.synced = applied.synced.max(state.term_lsn);
         if update.batches.is_empty() {
-            // The update only confirms a read. The last batch may not be on disk yet.
+            state.commit(shard.id, update.committed.min(update.version), engine);
+            // The last batch may not be on disk yet.
             applied.stored = applied.stored.max(state.written);
         } else {
             state.add_update(shard.id, update, &mut self.batch, engine);
@@ -79,6 +82,7 @@ impl<'a> Group<'a> {
             applied.stored = applied.stored.max(Some(lsn));
             for (mut state, update) in shards {
                 state.extended(update, lsn);
+                state.commit(update.shard, update.committed.min(update.version), engine);
             }
         }
         self.first = applied.answers.len();
@@ -113,35 +117,43 @@ impl Receiver {
     /// # Errors
     /// Errors from the storage engine if the first update fails.
     pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
-        let engine = self.deps.engine();
-        let began = self.deps.env.now();
-        let Applied {
-            answers,
-            stored,
-            synced,
-            ..
-        } = self.apply(updates)?;
+        let is_paced = |update: &Update| update.page.as_ref().is_some_and(|page| !page.urgent);
+        let paced_since = updates.iter().any(is_paced).then(|| self.deps.env.now());
+        let applied = self.apply(updates)?;
         self.updated.notify_waiters();
-        if updates
-            .iter()
-            .any(|update| update.page.as_ref().is_some_and(|page| !page.urgent))
-        {
-            self.deps.throttle.rest(began).await;
-        } else {
-            self.deps.throttle.note_request();
+        match paced_since {
+            Some(began) => Box::pin(self.deps.throttle.rest(began)).await,
+            None => self.deps.throttle.note_request(),
         }
-        if let Some(synced) = synced {
-            engine.synced(synced).await?;
+        if let Some(lsn) = self.unsynced(applied.stored, applied.synced) {
+            self.deps.engine().synced(lsn).await?;
         }
-        if let Some(waiting) = stored.and_then(|stored| engine.acknowledged(stored)) {
-            waiting.await?;
-        }
-        Ok(answers)
+        Ok(applied.answers)
+    }
+
+    /// Applies the update in an early answer, and does not wait for the disk.
+    ///
+    /// # Errors
+    /// Errors from the storage engine.
+    pub fn take_carried(&self, update: &Update) -> Result<()> {
+        self.apply(std::slice::from_ref(update))?;
+        self.updated.notify_waiters();
+        Ok(())
+    }
+
+    /// The engine batch whose sync an acknowledgement must wait for. See `Applied` for the arguments.
+    pub(crate) fn unsynced(&self, stored: Option<Lsn>, synced: Option<Lsn>) -> Option<Lsn> {
+        let engine = self.deps.engine();
+        let needed = match engine.durability() {
+            Durability::Sync => stored.max(synced),
+            Durability::Interval => synced,
+        };
+        needed.filter(|lsn| *lsn > engine.last_synced())
     }
 
     fn apply(&self, updates: &[Update]) -> Result<Applied> {
         // Find all shards before one is locked, because loading one takes other locks.
-        let shards: Vec<_> = updates
+        let shards: SmallVec<[_; 4]> = updates
             .iter()
             .map(|update| self.replicas.shard(update.shard))
             .collect();

@@ -4,7 +4,10 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+use std::cell::Cell;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use ringkeep_base::inner::is_inner;
 use smallvec::SmallVec;
 
 use super::backlog;
@@ -74,8 +77,7 @@ pub(crate) fn read(
 ) -> Result<Option<Record>> {
     engine
         .get(&lookup(shard, generation, user))?
-        .as_ref()
-        .map(Record::decode)
+        .map(Record::take)
         .transpose()
 }
 
@@ -104,17 +106,25 @@ pub(crate) fn scan(
 /// Adds a record to an engine batch, with its entry in the index by time. `None` deletes the key. Every write of a
 /// record must use this function, and hold the lock of the shard until the batch is applied.
 ///
-/// It removes the entry of the old record. Only a delete reads the disk for that. If the old record stays unknown, its
-/// entry stays until it is due.
+/// It removes the entry of the old record. Only a delete reads the disk for that. A plain value looks nothing up
+/// until the replica `has_expiries`. If the old record stays unknown, its entry stays until it is due.
 pub(crate) fn put_record(
     batch: &mut Batch,
     shard: ShardId,
     generation: u64,
+    has_expiries: &Cell<bool>,
     user: &[u8],
     record: Option<Bytes>,
     engine: &dyn Engine,
 ) {
     let key = batch.concat(&[&prefix(shard, generation, RECORDS), user]);
+    if !has_expiries.get() && !is_inner(user) {
+        match record {
+            Some(record) if Record::is_plain(&record) => return batch.put(key, record),
+            Some(_) => has_expiries.set(true),
+            None => {}
+        }
+    }
     let old_record = match engine.get_cached(&key) {
         Cached::Hit(found) => found,
         Cached::Unknown if record.is_none() => engine.get(&key).ok().flatten(),

@@ -3,8 +3,8 @@
 //!
 //! A batch is committed once a majority of the owners has stored it. A read also needs a majority
 //! to confirm that this node still leads, after the read arrived. Each read therefore takes a
-//! *read index*, a rising number. An update carries the latest read index at the time it is sent, and the
-//! answer to it confirms all read indexes up to that one.
+//! *read index*, a rising number. The answer to a message confirms all read indexes that were taken before
+//! it was sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,9 +32,9 @@ mod granting;
 const LAG_BYTES_MAX: usize = 4 << 20;
 /// The most bytes that writers may get ahead of a catch-up. From half of this on, its pages are urgent.
 const DEBT_BYTES_MAX: usize = 4 << 20;
-/// The most batches that early answers carry to a follower before it has to acknowledge one. With more than the backlog
+/// The most batches that are carried or deferred before a follower has to acknowledge one. With more than the backlog
 /// keeps, all replicas would note the changed keys for it.
-const CARRIED_BATCHES_MAX: usize = backlog::STORED / 4;
+const UNACKNOWLEDGED_BATCHES_MAX: usize = backlog::STORED / 4;
 
 /// The leadership of one shard during one term.
 #[derive(Debug)]
@@ -52,6 +52,8 @@ pub(crate) struct Leading {
     pub(crate) announced: Time,
     /// Whether the shard waits for the next announcement of commits.
     pub(crate) is_unannounced: bool,
+    /// Whether the shard is in the list of `Deferred`.
+    pub(crate) is_deferred: bool,
     /// Set while the leader hands the shard over. Requests wait meanwhile.
     pub(crate) is_paused: bool,
     /// A majority of each set must agree. There are two sets while the owners change (joint
@@ -234,6 +236,7 @@ impl Leading {
             full: false,
             announced: Time(0),
             is_unannounced: false,
+            is_deferred: false,
             is_paused: false,
             sets,
             learners,
@@ -447,16 +450,13 @@ impl Leading {
     /// The greatest value that a majority of each set has reached.
     fn agreed<T: Ord + Copy>(&self, own: T, of: impl Fn(&Follower) -> T) -> T {
         let reached = |set: &Nodes| {
-            let value = |node: &NodeNumber| {
-                self.followers
-                    .iter()
-                    .find(|follower| follower.node == *node)
-                    .map_or(own, &of)
-            };
-            let values = || set.iter().map(value);
-            let is_agreed =
-                |least: &T| values().filter(|value| value >= least).count() >= majority(set.len());
-            values().filter(is_agreed).max()
+            let value = |node: &NodeNumber| self.get(*node).map_or(own, &of);
+            if let [first, second, third] = &set[..] {
+                return Some(median(value(first), value(second), value(third)));
+            }
+            let mut values: SmallVec<[T; 8]> = set.iter().map(value).collect();
+            values.sort_unstable();
+            values.into_iter().nth_back(majority(set.len()) - 1)
         };
         planted!(OneSetCommits => return self.sets.first().and_then(reached).unwrap_or(own));
         self.sets.iter().filter_map(reached).min().unwrap_or(own)
@@ -491,6 +491,38 @@ impl Leading {
         }
     }
 
+    /// The fewest and nearest followers that are a majority with the leader. `None` if too few keep up and have a latency.
+    pub(crate) fn nearest_quorum(
+        &self,
+        mut latency: impl FnMut(NodeNumber) -> Option<Duration>,
+    ) -> Option<Nodes> {
+        let mut quorum = Nodes::new();
+        for set in &self.sets {
+            let counts = |node: &&NodeNumber| **node == self.term.leader || quorum.contains(node);
+            for _ in set.iter().filter(counts).count()..majority(set.len()) {
+                let is_candidate = |follower: &&Follower| {
+                    follower.is_in_sync()
+                        && set.contains(&follower.node)
+                        && !quorum.contains(&follower.node)
+                };
+                let candidates = self.followers.iter().filter(is_candidate);
+                let (_, nearest) = candidates
+                    .filter_map(|follower| Some((latency(follower.node)?, follower.node)))
+                    .min()?;
+                quorum.push(nearest);
+            }
+        }
+        Some(quorum)
+    }
+
+    /// Records that a follower has followed this term after a read index was taken.
+    pub(crate) fn confirm(&mut self, node: NodeNumber, read_index: u64) {
+        if let Some(follower) = self.follower(node) {
+            follower.read_index = follower.read_index.max(read_index);
+            self.release();
+        }
+    }
+
     /// Whether the last batch is committed as soon as the sender of its request has stored it, and that will be soon.
     pub(crate) fn commits_with(&self, sender: Sender, backlog: &Backlog) -> bool {
         // The acknowledgement of the sender's previous write may still be on its way.
@@ -508,12 +540,20 @@ impl Leading {
             && self.get(sender.node).is_some_and(keeps_up)
     }
 
-    /// Returns the idle followers that have everything up to a position, and marks them as busy. The caller must pass
-    /// each to `Replicator::send_now` or `Replicator::carry`.
-    pub(crate) fn claim_followers(&mut self, position: Position) -> Nodes {
+    /// Returns the idle followers that are due and have everything up to a position, and marks them as busy. The caller
+    /// must pass each to `Replicator::send_now` or `Replicator::carry`.
+    pub(crate) fn claim_followers(
+        &mut self,
+        position: Position,
+        is_due: impl Fn(&Follower) -> bool,
+    ) -> Nodes {
         let mut claimed = Nodes::new();
         for follower in &mut self.followers {
-            if !follower.busy && follower.is_in_sync() && follower.position == position {
+            if !follower.busy
+                && follower.is_in_sync()
+                && follower.position == position
+                && is_due(follower)
+            {
                 follower.busy = true;
                 claimed.push(follower.node);
             }
@@ -525,11 +565,36 @@ impl Leading {
     /// commit the batch.
     pub(crate) fn may_carry(&self, node: NodeNumber, backlog: &Backlog) -> bool {
         let acknowledged = self.get(node).map_or(Time(0), |follower| follower.stored);
-        let oldest = backlog.back(CARRIED_BATCHES_MAX);
+        let oldest = backlog.back(UNACKNOWLEDGED_BATCHES_MAX);
         !self.has_holders()
             && self.followers.len() > 1
             && self.followers.iter().all(Follower::is_in_sync)
             && oldest.is_none_or(|oldest| oldest.position().version <= acknowledged)
+    }
+
+    /// Whether the followers that no majority needs can get the last batch later.
+    pub(crate) fn may_defer(&self, backlog: &Backlog) -> bool {
+        let oldest = backlog
+            .back(UNACKNOWLEDGED_BATCHES_MAX)
+            .map_or(Time(0), |oldest| oldest.position().version);
+        let keeps_up = |follower: &Follower| follower.is_in_sync() && follower.stored >= oldest;
+        self.stored >= backlog.position().version
+            && !self.has_holders()
+            && self.followers.iter().all(keeps_up)
+    }
+
+    /// Takes a request as the acknowledgement of the update that the last early answer has carried to its sender.
+    pub(crate) fn hear(&mut self, sender: Sender) {
+        if sender.term == self.term
+            && let Some(follower) = self.follower(sender.node)
+            && follower.is_unconfirmed
+            && follower.is_in_sync()
+            && follower.position.version == sender.stored
+        {
+            follower.is_unconfirmed = false;
+            follower.stored = follower.stored.max(sender.stored);
+            self.release();
+        }
     }
 
     /// Takes a read index that is sent to all followers, to find out whether one of them lacks data.
@@ -608,7 +673,11 @@ impl Leading {
         self.advances(now, longest) && self.has_waited(now, longest)
     }
 
-    fn has_waited(&self, now: tokio::time::Instant, longest: Duration) -> bool {
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(crate) fn has_waited(&self, now: tokio::time::Instant, longest: Duration) -> bool {
         self.waiting
             .front()
             .is_some_and(|waiting| now.saturating_duration_since(waiting.since) >= longest)
@@ -630,9 +699,11 @@ impl Leading {
         let committed = held.fold(agreed, Time::min).max(self.committed);
         planted!(CommitsWithoutHolders => let committed = agreed);
         // The leader itself confirms every read index.
-        let confirmed = self.agreed(u64::MAX, |follower| follower.read_index);
+        if self.confirmed < self.read_index {
+            self.confirmed = self.agreed(u64::MAX, |follower| follower.read_index);
+        }
+        let confirmed = self.confirmed;
         self.committed = committed;
-        self.confirmed = confirmed;
         while self
             .uncommitted
             .front()
@@ -652,6 +723,10 @@ impl Leading {
             }
         }
     }
+}
+
+fn median<T: Ord + Copy>(first: T, second: T, third: T) -> T {
+    third.clamp(first.min(second), first.max(second))
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@
 //! - `follow` applies a leader's updates, and saves a round trip if this node is the `sender` of a request.
 //! - `replicate` sends the updates that `source` builds to the other owners, and tells them what is `committed`. For
 //!   replicas that lack more than the backlog, `catch_up` builds pages from the keys that `changed` lists.
+//! - `confirm` asks followers whether this node still leads, so that it can answer reads. Followers that no
+//!   majority needs are `deferred`.
 //! - `local_reads` answers `reads` without a message, also under the `leases` that other owners grant.
 //! - `append` stores the batches of a leader.
 //! - `elect` finds or elects the leader.
@@ -31,6 +33,8 @@ mod catch_up;
 mod changed;
 mod channel;
 mod committed;
+mod confirm;
+mod deferred;
 mod elect;
 mod engine;
 mod execute;

@@ -127,6 +127,6 @@ impl State {
                 Cached::Unknown => return None,
             },
         };
-        stored.as_ref().map(Record::decode).transpose().ok()
+        stored.map(Record::take).transpose().ok()
     }
 }

@@ -4,6 +4,7 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+use bytes::Buf;
 use bytes::{BufMut, Bytes};
 
 use ringkeep_base::buffer;
@@ -79,6 +80,16 @@ impl Record {
     /// # Errors
     /// `Corruption` if the bytes are invalid.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self> {
+        Self::take(bytes.clone())
+    }
+
+    /// Whether an encoded record has no expiry.
+    pub(crate) fn is_plain(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&PLAIN)
+    }
+
+    /// Like `decode`. It saves the allocation that sharing the input costs.
+    pub(crate) fn take(mut bytes: Bytes) -> Result<Self> {
         let fault = || {
             Error::corrupt(format!(
                 "a record of a strong bucket is damaged: {} bytes",
@@ -117,10 +128,11 @@ impl Record {
             }
             _ => return Err(fault()),
         };
+        bytes.advance(start);
         Ok(Self {
             version,
             expiry,
-            value: bytes.slice(start..),
+            value: bytes,
         })
     }
 

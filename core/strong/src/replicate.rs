@@ -23,6 +23,8 @@ use super::replicas::LocalReplicas;
 use super::shard::{Shard, State, has_space};
 use super::source::{Part, Source};
 use super::{Limits, StrongDeps};
+use crate::deferred::Deferred;
+use crate::leading::Follower;
 use ringkeep_base::Backoff;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
@@ -33,7 +35,7 @@ use ringkeep_wire::strong::{Update, Updated};
 use ringkeep_wire::{Request, Response};
 
 /// The most bytes of an update that an early answer carries.
-const CARRIED_BYTES_MAX: usize = 16 << 10;
+pub(crate) const CARRIED_BYTES_MAX: usize = 16 << 10;
 /// The most updates in one message.
 const UPDATES_MAX: usize = 4_096;
 /// A message is sent once its updates exceed this size.
@@ -81,6 +83,7 @@ pub(crate) struct Replicator {
     /// The send queues for each peer that follows a shard led by this node.
     channels: RwLock<BTreeMap<(NodeNumber, Lane), Arc<Channel>>>,
     pub(crate) unannounced: Unannounced,
+    pub(crate) deferred: Deferred,
 }
 
 impl Replicator {
@@ -91,20 +94,29 @@ impl Replicator {
             replicas: Arc::clone(replicas),
             channels: RwLock::default(),
             unannounced: Unannounced::default(),
+            deferred: Deferred::default(),
         })
     }
 
     /// Queues an update for each follower that has none queued or in flight.
     pub(crate) fn notify(self: &Arc<Self>, shard: &Arc<Shard>, leading: &mut Leading) {
+        self.notify_if(shard, leading, |_| true);
+    }
+
+    /// Like `notify`, for some of the followers.
+    pub(crate) fn notify_if(
+        self: &Arc<Self>,
+        shard: &Arc<Shard>,
+        leading: &mut Leading,
+        is_due: impl Fn(&Follower) -> bool,
+    ) {
         let term = leading.term;
-        for follower in leading
-            .followers()
-            .iter_mut()
-            .filter(|follower| !follower.busy)
-        {
-            follower.busy = true;
-            self.channel(follower.node, follower.lane())
-                .push(Arc::clone(shard), term);
+        for follower in leading.followers() {
+            if !follower.busy && is_due(follower) {
+                follower.busy = true;
+                self.channel(follower.node, follower.lane())
+                    .push(Arc::clone(shard), term);
+            }
         }
     }
 
@@ -120,7 +132,7 @@ impl Replicator {
         let replicator = Arc::clone(self);
         let receive = move |response| {
             drop(permit);
-            for (shard, term) in replicator.receive(node, Lane::Changes, vec![sent], response) {
+            for (shard, term) in replicator.receive(node, Lane::Changes, [sent], response) {
                 channel.push(shard, term);
             }
         };
@@ -132,7 +144,7 @@ impl Replicator {
     }
 
     /// Returns the update of a claimed follower, for the early answer to its request. `None` if it needs a message of
-    /// its own. The follower acknowledges it only with the next such message.
+    /// its own. The follower acknowledges it with its next request, or with the next such message.
     pub(crate) fn carry(
         self: &Arc<Self>,
         shard: &Arc<Shard>,
@@ -297,14 +309,14 @@ impl Replicator {
         self: &Arc<Self>,
         node: NodeNumber,
         lane: Lane,
-        sent: Vec<Sent>,
+        sent: impl IntoIterator<Item = Sent> + AsRef<[Sent]>,
         response: Result<Response>,
     ) -> Vec<Queued> {
         let answers = match response {
             Ok(Response::Replicated(answers)) => answers,
             Ok(_) => Vec::new(),
             Err(_) => {
-                self.resign_if_cut_off(sent.iter().map(|in_flight| &*in_flight.shard));
+                self.resign_if_cut_off(sent.as_ref().iter().map(|in_flight| &*in_flight.shard));
                 Vec::new()
             }
         };

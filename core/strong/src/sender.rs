@@ -7,8 +7,9 @@ use std::time::Duration;
 use super::follow::Receiver;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_wire::strong::Sender;
 
 /// How long a sender waits for the batch of an early answer. It then repeats the transaction, and the leader waits
@@ -19,18 +20,35 @@ impl Receiver {
     /// This node as the sender of a transaction that has already begun. `None` if its replica would not count.
     #[must_use]
     pub fn sender(&self, id: ShardId) -> Option<Sender> {
-        let shard = self.replicas.owned(id)?;
         if self.has_refused_updates.load(Ordering::Relaxed) {
             return None;
         }
+        self.follower(id)
+    }
+
+    /// The term and the last batch of this node in a shard. `None` if its replica would not count.
+    pub(crate) fn follower(&self, id: ShardId) -> Option<Sender> {
+        let shard = self.replicas.owned(id)?;
         shard.used.store(true, Ordering::Relaxed);
         let state = shard.writable().ok()?;
-        let counts = state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial();
-        counts.then_some(Sender {
+        let position = state.whole_position()?;
+        let term = state.hard_state.current_term;
+        let is_stored =
+            position.term == term && self.unsynced(state.written, state.term_lsn).is_none();
+        let stored = if is_stored { position.version } else { Time(0) };
+        Some(Sender {
             node: self.deps.number,
-            term: state.hard_state.current_term,
+            term,
             takes_update: false,
+            stored,
         })
+    }
+
+    /// Whether `await_batch` would succeed at once.
+    #[must_use]
+    pub fn has_batch(&self, id: ShardId, position: Position) -> bool {
+        self.follower(id)
+            .is_some_and(|own| own.term == position.term && own.stored >= position.version)
     }
 
     /// Waits until this node has stored a batch in its term, as it does before it acknowledges one.
@@ -46,7 +64,7 @@ impl Receiver {
         planted!(SenderLacksBatch => return Ok(()));
         let shard = self.replicas.shard(id)?;
         let stored = async {
-            let written = loop {
+            let unsynced = loop {
                 let updated = self.updated.notified();
                 {
                     let state = shard.writable()?;
@@ -57,16 +75,14 @@ impl Receiver {
                             "the key's leader has changed",
                         ));
                     }
-                    let is_whole = state.hard_state.replica_state == ReplicaState::Whole
-                        && !state.is_partial();
-                    if is_whole && state.backlog.position() >= position {
-                        break state.written;
+                    if state.whole_position() >= Some(position) {
+                        break self.unsynced(state.written, state.term_lsn);
                     }
                 }
                 updated.await;
             };
-            match written.and_then(|written| self.deps.engine().acknowledged(written)) {
-                Some(synced) => synced.await,
+            match unsynced {
+                Some(lsn) => self.deps.engine().synced(lsn).await,
                 None => Ok(()),
             }
         };

@@ -2,6 +2,7 @@
 //! applies a leader's updates. Calls hold the shard's lock and never await; the caller waits for
 //! the disk.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -59,6 +60,8 @@ pub(crate) struct State {
     pub(crate) changed: ChangedKeys,
     /// Whether the replica has had all batches of a leader at some time since it was loaded.
     pub(crate) is_current: bool,
+    /// Whether it has stored a value with an expiry since it was loaded.
+    has_expiries: Cell<bool>,
     /// The progress of the replica while it is partial. Otherwise empty.
     sections: Vec<Section>,
     reported: Option<catching_up::Reported>,
@@ -129,6 +132,7 @@ impl Shard {
             replicated: Time(0),
             changed,
             is_current: false,
+            has_expiries: Cell::new(false),
             reported: None,
             sweeps: catching_up::Sweeps::default(),
             checkpoints: BTreeMap::new(),
@@ -383,10 +387,18 @@ impl State {
         for (key, record) in changes {
             frees &= ringkeep_commands::frees_space(&key, record.is_none());
             let record = record.as_ref().map(Record::encode);
-            keys::put_record(&mut batch, id, generation, &key, record.clone(), engine);
             if has_followers {
-                records.push((key, record));
+                records.push((key.clone(), record.clone()));
             }
+            keys::put_record(
+                &mut batch,
+                id,
+                generation,
+                &self.has_expiries,
+                &key,
+                record,
+                engine,
+            );
         }
         let before = self.backlog.position();
         let version = info.position().version;

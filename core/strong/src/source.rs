@@ -97,7 +97,7 @@ impl Source<'_> {
 
     /// The current record of a key.
     pub(crate) fn read(&self, key: &[u8]) -> Result<(Bytes, Option<Bytes>)> {
-        let stored = keys::record(self.id, self.state.hard_state.generation, key);
+        let stored = keys::lookup(self.id, self.state.hard_state.generation, key);
         Ok((Bytes::copy_from_slice(key), self.engine.get(&stored)?))
     }
 

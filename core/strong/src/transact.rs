@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ringkeep_base::Env;
+use ringkeep_base::hlc::Reading;
 use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -24,6 +26,8 @@ use super::shard::{Shard, State};
 use super::snapshot::Snapshots;
 use super::waiters;
 use super::{Limits, StrongDeps};
+use crate::confirm::Confirmations;
+use crate::transact::dispatch::Executed;
 use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -32,15 +36,14 @@ use ringkeep_base::ids::Time;
 use ringkeep_base::sync::MutexGuard;
 use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX};
 use ringkeep_peers::{current, gone};
-use ringkeep_ring::preference::Nodes;
+
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::snapshot::SnapshotRequest;
-use ringkeep_wire::strong::{
-    Answer, Answers, Early, Transact, Transacted, Transaction, Transactions,
-};
+use ringkeep_wire::strong::{Answer, Answers, Transact, Transacted, Transaction, Transactions};
 
 mod apply;
+mod dispatch;
 mod settle;
 
 /// The bytes of an answer besides its values, for each transaction, which may have an error. No transaction is executed
@@ -66,12 +69,30 @@ struct Run<'a> {
     bucket: &'a BucketSettings,
     shards: Shards,
     arrived: Instant,
+    reading: Option<Reading>,
     /// Whether it has waited long enough for keys that updates have reserved.
     ignores_reservations: bool,
     /// The bytes that further replies may have.
     room: usize,
     waiting: SmallVec<[Waiting; 1]>,
+    confirmations: Confirmations,
     unstored: Unstored<'a>,
+}
+
+impl Run<'_> {
+    /// Reads the clocks once for all transactions.
+    fn reading(&mut self, env: &Env) -> Reading {
+        *self.reading.get_or_insert_with(|| env.reading())
+    }
+
+    /// Holds back an answer until a version is committed, and the latest read of the shard is confirmed.
+    fn wait(&mut self, index: usize, shard: &Arc<Shard>, leading: &mut Leading, version: Time) {
+        self.waiting.push(Waiting {
+            index,
+            shard: Arc::clone(shard),
+            settled: leading.wait(version, self.arrived),
+        });
+    }
 }
 
 /// A transaction whose answer waits for other owners, or for the local disk.
@@ -168,8 +189,9 @@ impl Leader {
         let mut answers = Answers::with_capacity(request.transactions.len());
         let mut later = Vec::new();
         for (index, transaction) in request.transactions.iter().enumerate() {
-            if index > 0 {
+            if index > 0 && budget::is_turn_over() {
                 budget::turn().await;
+                run.reading = None;
             }
             let started = match self.admit(&mut run, transaction) {
                 Ok(None) => self.start(&mut run, index, transaction),
@@ -352,9 +374,11 @@ impl Leader {
             bucket,
             shards,
             arrived,
+            reading: None,
             ignores_reservations: false,
             room,
             waiting: SmallVec::new(),
+            confirmations: Confirmations::default(),
             unstored,
         }
     }
@@ -441,7 +465,10 @@ impl Leader {
         let Some(leading) = state.leading.as_mut().filter(leads) else {
             return Ok(Started::Follows);
         };
-        self.check_clock(transaction, latest)?;
+        if let Some(sender) = transaction.sender {
+            leading.hear(sender);
+        }
+        self.check_clock(run, transaction, latest)?;
         if leading.awaits_catch_up(run.arrived, self.limits.peer_timeout) {
             let text = "most owners of the key are down or catching up: it works again once one has caught up";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
@@ -463,6 +490,7 @@ impl Leader {
             return Ok(Started::Reserved(Arc::clone(&shard), time_left));
         }
         let elected_ms = leading.elected_ms;
+        let read_index = leading.read_index();
         let before = state.backlog.position();
         let answer = match self.apply_transaction(run, &shard, state, transaction, elected_ms) {
             Ok(Ok(Outcome::Unknown)) => self.answer_unknown(state),
@@ -489,53 +517,23 @@ impl Leader {
         if leading.is_settled(version) {
             return Ok(Started::Answered(answer));
         }
-        // A retry may come from a sender that has waited for the batch in vain.
-        let is_new_write = version > before.version && !transaction.again;
-        let early_sender = match (&answer, transaction.sender) {
-            (Answer::Transacted(_), Some(sender)) if is_new_write => {
-                Some(sender).filter(|sender| leading.commits_with(*sender, &state.backlog))
+        if !is_empty && leading.committed() >= version {
+            // Without a read index of its own, it does not wait for the confirmation of other reads.
+            if leading.read_index() > read_index {
+                run.confirmations.add(&self.replicator, &shard, leading);
+                run.wait(index, &shard, leading, version);
             }
-            _ => None,
-        };
-        let carrier = early_sender.filter(|sender| {
-            sender.takes_update
-                && !run.bucket.local_reads
-                && leading.may_carry(sender.node, &state.backlog)
-        });
-        // Under load, updates should wait in the queue and share a message. Otherwise that only wakes another thread.
-        // A caller without a task id is a thread of the application.
-        let is_lone_call = carrier.is_some() || tokio::task::try_id().is_none();
-        let claimed = if is_lone_call && run.request.transactions.len() == 1 {
-            leading.claim_followers(before)
-        } else {
-            Nodes::new()
-        };
-        self.replicator.notify(&shard, leading);
-        if early_sender.is_none() {
-            run.waiting.push(Waiting {
-                index,
-                shard: Arc::clone(&shard),
-                settled: leading.wait(version, run.arrived),
-            });
+            return Ok(Started::Answered(answer));
         }
-        let term = leading.term;
-        drop(guard);
-        let mut update = None;
-        for node in claimed {
-            if carrier.is_some_and(|sender| sender.node == node) {
-                update = self.replicator.carry(&shard, term, node);
-            } else {
-                self.replicator.send_now(&shard, term, node);
-            }
-        }
-        Ok(Started::Answered(match answer {
-            Answer::Transacted(done) if early_sender.is_some() => Answer::Early(Box::new(Early {
-                done,
-                version,
-                update,
-            })),
-            answer => answer,
-        }))
+        let executed = Executed {
+            index,
+            transaction,
+            before,
+            answer,
+        };
+        Ok(Started::Answered(
+            self.dispatch(run, &shard, guard, executed),
+        ))
     }
 
     /// Runs `Command::Snapshot` as a read. It releases the lock of the shard before it reads the page.
@@ -556,11 +554,7 @@ impl Leader {
         leading.begin_read(transaction.sender);
         if !leading.is_settled(version) {
             self.replicator.notify(shard, leading);
-            run.waiting.push(Waiting {
-                index,
-                shard: Arc::clone(shard),
-                settled: leading.wait(version, run.arrived),
-            });
+            run.wait(index, shard, leading, version);
         }
         drop(state);
         let outcome = match reading {
@@ -602,11 +596,16 @@ impl Leader {
 
     /// Refuses a client whose clock is far ahead. It may have seen a version that an earlier leader issued with a
     /// wrong clock, which is allowed. Only the leader can tell: a follower may lack the `latest` version of the shard.
-    fn check_clock(&self, transaction: &Transaction, latest: Time) -> Result<()> {
+    fn check_clock(
+        &self,
+        run: &mut Run<'_>,
+        transaction: &Transaction,
+        latest: Time,
+    ) -> Result<()> {
         if transaction.seen <= latest {
             return Ok(());
         }
-        let now = self.deps.hlc.read(self.deps.env.reading());
+        let now = self.deps.hlc.read(run.reading(&self.deps.env));
         let ahead_ms = transaction.seen.unix_ms().saturating_sub(now.unix_ms());
         if ahead_ms > self.limits.clock_skew_max_ms {
             let text =

@@ -42,6 +42,15 @@ impl Reader {
         Ok(found)
     }
 
+    #[cold]
+    fn too_long(&self, length: usize, bytes_max: usize) -> Error {
+        let at = self.at;
+        Error::corrupt(format!(
+            "message has {length} bytes at {at}, over the limit of {bytes_max}"
+        ))
+    }
+
+    #[cold]
     fn short(&self, wanted: usize) -> Error {
         let at = self.at;
         let left = self.left();
@@ -88,7 +97,7 @@ impl Reader {
     pub(super) fn time(&mut self) -> Result<Time> {
         let time = Time(self.u64()?);
         if time >= Time::LIMIT {
-            return Err(Error::corrupt(format!("time {time} is not below 2^63")));
+            return Err(invalid_time(time));
         }
         Ok(time)
     }
@@ -155,18 +164,21 @@ impl Reader {
 
     /// Reads so many bytes.
     pub(super) fn slice(&mut self, length: usize, bytes_max: usize) -> Result<Bytes> {
+        self.skip(length, bytes_max)?;
+        Ok(self.body.slice(self.at - length..self.at))
+    }
+
+    /// Reads past so many bytes.
+    #[inline]
+    pub(super) fn skip(&mut self, length: usize, bytes_max: usize) -> Result<()> {
         if length > bytes_max {
-            let at = self.at;
-            return Err(Error::corrupt(format!(
-                "message has {length} bytes at {at}, over the limit of {bytes_max}"
-            )));
+            return Err(self.too_long(length, bytes_max));
         }
         if length > self.left() {
             return Err(self.short(length));
         }
-        let slice = self.body.slice(self.at..self.at + length);
         self.at += length;
-        Ok(slice)
+        Ok(())
     }
 
     /// Checks that the whole message has been read.
@@ -178,6 +190,11 @@ impl Reader {
             ))),
         }
     }
+}
+
+#[cold]
+fn invalid_time(time: Time) -> Error {
+    Error::corrupt(format!("time {time} is not below 2^63"))
 }
 
 pub(super) fn put_epoch(out: &mut Vec<u8>, epoch: Epoch) {

@@ -243,8 +243,13 @@ impl Connection {
         if wake {
             self.sweep.notify_one();
         }
-        // The leader has already collected all updates that are ready, so waiting for further frames is futile.
-        let is_batch = request.kind() == Kind::Replicate;
+        // The sender of a batch has already collected all that is ready, so waiting for further frames is futile.
+        let is_batch = match request {
+            Request::Replicate { .. } => true,
+            Request::Confirm(terms) => terms.len() > 1,
+            Request::Transact(batch) => batch.is_shared && batch.transactions.len() > 1,
+            _ => false,
+        };
         if is_batch {
             self.sender.cork();
         }

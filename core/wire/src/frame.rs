@@ -85,6 +85,8 @@ kinds! {
     Lease = 0x24,
     /// Follows keys and channels, polls for their news, or publishes a message.
     Feed = 0x25,
+    /// Asks a follower whether it still follows the sender in some shards.
+    Confirm = 0x26,
     /// Response to `Apply`.
     Applied = 0x90,
     /// Response to `Fetch` or `Read` with a record.
@@ -125,6 +127,8 @@ kinds! {
     Leased = 0xa6,
     /// Response to `Feed`.
     Fed = 0xa7,
+    /// Response to `Confirm`.
+    Confirmed = 0xa8,
 }
 
 impl Kind {

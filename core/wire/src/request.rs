@@ -3,6 +3,7 @@
 mod encoding;
 
 use bytes::Bytes;
+use ringkeep_ring::shard::{ShardId, Term};
 
 use super::feed::FeedRequest;
 use super::frame::Kind;
@@ -102,6 +103,8 @@ pub enum Request {
     List(Listing),
     /// Asks another owner for read leases, or returns them.
     Lease(LeaseRequest),
+    /// Asks a follower whether it still follows these terms. There are at most `TRANSACTIONS_MAX`.
+    Confirm(Vec<(ShardId, Term)>),
     /// Follows keys and channels, polls for their news, or publishes a message.
     Feed(FeedRequest),
 }
@@ -242,6 +245,7 @@ impl Request {
             Self::Ballot(_) => Kind::Ballot,
             Self::List(_) => Kind::List,
             Self::Lease(_) => Kind::Lease,
+            Self::Confirm(_) => Kind::Confirm,
             Self::Feed(_) => Kind::Feed,
         }
     }
@@ -264,6 +268,7 @@ impl Request {
             | Self::Control(_)
             | Self::Replicate { .. }
             | Self::Lease(_)
+            | Self::Confirm(_)
             | Self::Feed(_)
             | Self::Ballot(_) => None,
             Self::List(listing) => Some(&mut listing.trace),

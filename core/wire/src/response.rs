@@ -106,6 +106,8 @@ pub enum Response {
     Transacted(Answers),
     /// The followers' answers, in the order of the updates.
     Replicated(Vec<Updated>),
+    /// Whether the follower follows all terms of a `Confirm`.
+    Confirmed(bool),
     /// An owner's vote.
     Vote(Vote),
     /// Keys of the shards that a node leads.
@@ -149,6 +151,7 @@ impl Response {
             Self::Replicated(_) => Kind::Replicated,
             Self::Vote(_) => Kind::Vote,
             Self::Leased(_) => Kind::Leased,
+            Self::Confirmed(_) => Kind::Confirmed,
             Self::Fed(_) => Kind::Fed,
             Self::Listed(_) => Kind::Listed,
         }
@@ -279,6 +282,7 @@ impl Response {
             Self::Transacted(answers) => return put_answers(head, answers),
             Self::Replicated(answers) => put_updated(head, answers),
             Self::Vote(vote) => vote.put(head),
+            Self::Confirmed(follows) => head.put_u8(u8::from(*follows)),
             Self::Leased(answers) => Field::<Fixed>::put_field(answers, head),
             Self::Fed(page) => page.put(head),
             Self::Listed(listed) => return listed.put(head),
@@ -353,6 +357,7 @@ impl Response {
             Kind::Transacted => Self::Transacted(read_answers(&mut reader)?),
             Kind::Replicated => Self::Replicated(read_updated(&mut reader)?),
             Kind::Vote => Self::Vote(Vote::read(&mut reader)?),
+            Kind::Confirmed => Self::Confirmed(reader.bool()?),
             Kind::Leased => Self::Leased(Field::<Fixed>::read_field(
                 &mut reader,
                 (LEASED_SHARDS_MAX, ()),

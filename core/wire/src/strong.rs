@@ -53,7 +53,7 @@ const UPDATE_BYTES_MIN: usize = 1 + 6 + 20 + 4 * 8 + 2 * 4;
 /// A log entry without its records: its position, the keys that it changed, and the request that created it.
 /// That is enough to find out what another replica lacks, and to recognise a retried request. It stays
 /// encoded, because replicas keep many entries and read few.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(PartialEq, Eq, Debug)]
 pub struct BatchInfo {
     position: Position,
     /// The entry of one short key needs no allocation.
@@ -157,6 +157,16 @@ pub fn decode_positions(bytes: Bytes) -> Result<Vec<Position>> {
 
 fn read_positions(reader: &mut Reader) -> Result<Vec<Position>> {
     read_list(reader, UPDATE_PARTS_MAX, POSITION_BYTES, Position::read)
+}
+
+impl Clone for BatchInfo {
+    /// The derived clone copies byte by byte.
+    fn clone(&self) -> Self {
+        Self {
+            position: self.position,
+            encoded: SmallVec::from_slice(&self.encoded),
+        }
+    }
 }
 
 impl BatchInfo {
@@ -266,12 +276,14 @@ impl BatchInfo {
     fn check(reader: &mut Reader) -> Result<Position> {
         let position = Position::read(reader)?;
         read_list(reader, UPDATE_PARTS_MAX, KEY_LENGTH_BYTES, |reader| {
-            reader.short_bytes(KEY_BYTES_MAX).map(drop)
+            let length = reader.u16()?;
+            reader.skip(length.into(), KEY_BYTES_MAX)
         })?;
         let (flags, _token) = RequestId::read_token(reader, INFO_FLAG_REQUEST)?;
         if flags != 0 {
             RequestId::read(reader)?;
-            reader.long_bytes(usize::MAX)?;
+            let length = reader.u32()?;
+            reader.skip(length as usize, usize::MAX)?;
         }
         Ok(position)
     }

@@ -102,6 +102,8 @@ pub struct Sender {
     pub term: Term,
     /// Whether an early answer may carry its update. The owner then awaits no other answer, which could overtake it.
     pub takes_update: bool,
+    /// The version of its last batch of this term, if it could acknowledge that now. Otherwise 0.
+    pub stored: Time,
 }
 
 /// Commands on keys of one shard, which take effect together.
@@ -274,6 +276,7 @@ impl Transaction {
             out.put_u32_le(sender.node.0);
             sender.term.put(out);
             out.put_u8(u8::from(sender.takes_update));
+            out.put_u64_le(sender.stored.0);
         }
         out.put_u64_le(self.seen.0);
         put_list(out, &self.calls, put_call)
@@ -289,6 +292,7 @@ impl Transaction {
                 node: NodeNumber(reader.u32()?),
                 term: Term::read(reader)?,
                 takes_update: reader.bool()?,
+                stored: reader.time()?,
             }),
         };
         let seen = reader.time()?;
@@ -296,9 +300,13 @@ impl Transaction {
         let calls: Calls = match count {
             // Most transactions have one call. An array becomes an `Arc` without a temporary `Vec`.
             1 => [read_call(reader, &mut room.items)?].into(),
-            _ => (0..count)
-                .map(|_| read_call(reader, &mut room.items))
-                .collect::<Result<_>>()?,
+            _ => {
+                let mut calls = Vec::with_capacity(count);
+                for _ in 0..count {
+                    calls.push(read_call(reader, &mut room.items)?);
+                }
+                calls.into()
+            }
         };
         Ok(Self {
             partition,

@@ -1,6 +1,7 @@
 //! Deletes the keys that the survivors of a loss may hold wrongly, because later writes had deleted or replaced them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -38,7 +39,7 @@ impl NodeCore {
     }
 
     /// Empties those shards, and lets them serve again.
-    pub(super) async fn empty_caches(&self) -> Result<()> {
+    pub(super) async fn empty_caches(self: &Arc<Self>) -> Result<()> {
         let mut emptied = BTreeSet::new();
         let mut failure = Ok(());
         for shard in self.stale_caches(&*current(self.topology.as_ref())?) {
@@ -71,7 +72,7 @@ impl NodeCore {
 
     /// Deletes the records of a strong shard up to a version. `check` runs before each transaction.
     pub(crate) async fn discard(
-        &self,
+        self: &Arc<Self>,
         shard: ShardId,
         until: Time,
         check: &(dyn Fn() -> Result<()> + Sync),
@@ -97,7 +98,7 @@ impl NodeCore {
 
     /// Returns the key at which to go on.
     async fn discard_page(
-        &self,
+        self: &Arc<Self>,
         shard: ShardId,
         from: Bytes,
         limits: Bytes,

@@ -365,7 +365,7 @@ fn compose(
     }
 }
 
-fn router(context: &NodeContext, topology: &Arc<NodeTopology>) -> Router {
+fn router(context: &NodeContext, topology: &Arc<NodeTopology>) -> Arc<Router> {
     let settings = &context.settings;
     let source = Arc::new(Routing(Arc::clone(topology)));
     let data_centre = Location::parse(&settings.location)

@@ -41,17 +41,30 @@ impl Handler for Service {
         let Some(core) = self.core.upgrade() else {
             return Box::pin(std::future::ready(Response::Failed(closed())));
         };
+        if let Request::Confirm(terms) = &request {
+            let confirmed = core.confirm(terms, peer.hello());
+            return Box::pin(async move {
+                confirmed.map_or_else(Response::Failed, Response::Confirmed)
+            });
+        }
         let peer = Arc::clone(peer);
         let span = span_of(&mut request, &peer);
         // The most frequent kinds of requests have their own, smaller futures.
         if let Request::Write { .. } = request {
             return core.take_write(request, &peer, span);
         }
+        if let Request::Replicate { epoch, updates } = request {
+            return Box::pin(async move {
+                let answers = core.follow(epoch, &updates, peer.hello()).await;
+                answers.map_or_else(Response::Failed, Response::Replicated)
+            });
+        }
         if let Request::Transact(mut batch) = request {
             let from_member = peer.hello().role != Role::Client;
             if !from_member {
                 for transaction in &mut batch.transactions {
                     transaction.id = transaction.id.with_token(peer.token_name());
+                    transaction.sender = None;
                 }
             }
             let answer = async move {
@@ -224,14 +237,16 @@ impl NodeCore {
                 )
                 .await
             }
-            strong @ (Request::Replicate { .. }
-            | Request::Ballot(_)
-            | Request::Lease(_)
-            | Request::List(_)) => Box::pin(self.answer_strong(strong, peer)).await,
+            strong @ (Request::Ballot(_) | Request::Lease(_) | Request::List(_)) => {
+                Box::pin(self.answer_strong(strong, peer)).await
+            }
             Request::Feed(request) => Box::pin(self.answer_feed(request, peer))
                 .await
                 .map(Response::Fed),
-            Request::Write { .. } | Request::Transact { .. } => {
+            Request::Write { .. }
+            | Request::Transact { .. }
+            | Request::Replicate { .. }
+            | Request::Confirm(_) => {
                 unreachable!("`handle` creates other futures for these")
             }
             // Closing the node waits for coordinated requests, as for its own operations.

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use ringkeep_ring::shard::Term;
+use ringkeep_wire::Hello;
+use ringkeep_wire::strong::Updated;
 
 use crate::NodeCore;
 use crate::health::{Operation, Served};
@@ -29,13 +32,18 @@ use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Trans
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
 
 /// This node as an owner, for the router.
-pub(crate) struct Owner<'a> {
-    core: &'a NodeCore,
-    strong: &'a Strong,
+#[derive(Clone)]
+pub(crate) struct Owner {
+    core: Arc<NodeCore>,
+    strong: Arc<Strong>,
     number: NodeNumber,
 }
 
-impl LocalReplica for Owner<'_> {
+impl LocalReplica for Owner {
+    fn boxed(&self) -> Box<dyn LocalReplica> {
+        Box::new(self.clone())
+    }
+
     fn number(&self) -> NodeNumber {
         self.number
     }
@@ -52,22 +60,22 @@ impl LocalReplica for Owner<'_> {
         self.strong.receiver.sender(shard)
     }
 
+    fn take_carried(&self, update: &Update) -> Result<()> {
+        self.core.name_changes(std::slice::from_ref(update));
+        self.strong.receiver.take_carried(update)
+    }
+
     fn await_batch(
         &self,
         shard: ShardId,
         position: Position,
-        update: Option<Update>,
         deadline: Deadline,
-    ) -> BoxFuture<'_, Result<()>> {
+    ) -> Option<BoxFuture<'_, Result<()>>> {
         let receiver = &self.strong.receiver;
-        Box::pin(async move {
-            if let Some(update) = update {
-                let updates = [update];
-                self.core.name_changes(&updates);
-                receiver.update(&updates).await?;
-            }
-            receiver.await_batch(shard, position, deadline).await
-        })
+        if receiver.has_batch(shard, position) {
+            return None;
+        }
+        Some(Box::pin(receiver.await_batch(shard, position, deadline)))
     }
 
     fn seal(&self, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
@@ -95,17 +103,20 @@ impl LocalReplica for Owner<'_> {
 
 impl NodeCore {
     /// This node as an owner, once it has joined.
-    pub(crate) fn owner(&self) -> Result<Owner<'_>> {
+    pub(crate) fn owner(self: &Arc<Self>) -> Result<Owner> {
         let Serving { strong, number, .. } = self.serving()?;
         Ok(Owner {
-            core: self,
-            strong,
+            core: Arc::clone(self),
+            strong: Arc::clone(strong),
             number: *number,
         })
     }
 
     /// Runs transactions that this node needs for a request or a task, at the leaders of their shards.
-    pub(crate) async fn route(&self, request: &TransactRequest) -> Result<TransactResults> {
+    pub(crate) async fn route(
+        self: &Arc<Self>,
+        request: &TransactRequest,
+    ) -> Result<TransactResults> {
         let owner = self.owner()?;
         let topology = self.topology.newest();
         self.router.transact(request, topology, Some(&owner)).await
@@ -113,7 +124,7 @@ impl NodeCore {
 
     /// Runs a request on the bucket that `unshared` has returned. Routes only what this node cannot answer alone.
     pub(crate) async fn transact_unshared(
-        &self,
+        self: &Arc<Self>,
         request: &TransactRequest,
         topology: &Topology,
         bucket: &BucketSettings,
@@ -323,7 +334,34 @@ impl NodeCore {
         Ok(answers)
     }
 
-    /// Answers requests of other owners of a strong bucket: replication, ballots and listings.
+    /// Stores the updates of a leader.
+    pub(crate) async fn follow(
+        &self,
+        epoch: Epoch,
+        updates: &[Update],
+        leader: &Hello,
+    ) -> Result<Vec<Updated>> {
+        self.topology.catch_up_or_refuse(epoch).await?;
+        self.check_leader(leader)?;
+        self.name_changes(updates);
+        self.serving()?.strong.receiver.update(updates).await
+    }
+
+    /// Whether this node still follows a leader in these terms.
+    pub(crate) fn confirm(&self, terms: &[(ShardId, Term)], leader: &Hello) -> Result<bool> {
+        self.check_leader(leader)?;
+        Ok(self.serving()?.strong.receiver.follows(terms))
+    }
+
+    /// Checks that this node may acknowledge something to a peer.
+    fn check_leader(&self, leader: &Hello) -> Result<()> {
+        // The last upload of a node that closes must have all that it has acknowledged.
+        drop(self.gate.enter()?);
+        self.handshakes
+            .check_sender(leader.role != Role::Client, self.handshakes.speaker(leader))
+    }
+
+    /// Answers the rare requests of other owners of a strong bucket: ballots, leases and listings.
     pub(crate) async fn answer_strong(
         self: &Arc<Self>,
         request: Request,
@@ -332,20 +370,6 @@ impl NodeCore {
         let hello = peer.hello();
         let from_member = hello.role != Role::Client;
         match request {
-            Request::Replicate { epoch, updates } => {
-                self.topology.catch_up_or_refuse(epoch).await?;
-                self.handshakes
-                    .check_sender(from_member, self.handshakes.speaker(hello))?;
-                // The last upload of a node that closes must have all that it has acknowledged.
-                drop(self.gate.enter()?);
-                self.name_changes(&updates);
-                self.serving()?
-                    .strong
-                    .receiver
-                    .update(&updates)
-                    .await
-                    .map(Response::Replicated)
-            }
             Request::Ballot(ballot) => {
                 self.topology.catch_up_or_refuse(ballot.epoch).await?;
                 self.handshakes
@@ -385,7 +409,7 @@ impl NodeCore {
     }
 
     /// Answers a batch. A member has chosen this node as an owner. A client may ask any node, which then finds the
-    /// leaders.
+    /// leaders, unless the batch is shared.
     pub(crate) async fn answer_batch(
         self: &Arc<Self>,
         batch: Transact,
@@ -424,9 +448,42 @@ impl NodeCore {
                 count
             ]);
         }
-        if from_member && !batch.forward {
-            return self.transact_here(&batch, deadline).await;
+        if batch.forward || !from_member && !batch.is_shared {
+            // Boxed, so that the future of a member's batch stays small.
+            return Box::pin(self.forward(batch, deadline, from_member)).await;
         }
+        let answers = self.transact_here(&batch, deadline).await?;
+        if !from_member {
+            self.note_served(&batch, &answers, deadline);
+        }
+        Ok(answers)
+    }
+
+    /// Measures each call of a client's shared batch that has ended here.
+    fn note_served(&self, batch: &Transact, answers: &[Answer], deadline: Deadline) {
+        for (transaction, answer) in batch.transactions.iter().zip(answers) {
+            let ended = match answer {
+                Answer::Transacted(_) => Ok(()),
+                Answer::Failed(error) => Err(error.clone()),
+                _ => continue,
+            };
+            let served = Served {
+                operation: operation(transaction.calls.iter()),
+                bucket: batch.bucket,
+                trace: batch.trace,
+                from_member: false,
+            };
+            let _noted = self.latencies.served(&served, deadline, ended);
+        }
+    }
+
+    /// Brings the transactions of a batch to their leaders.
+    async fn forward(
+        self: &Arc<Self>,
+        batch: Transact,
+        deadline: Deadline,
+        from_member: bool,
+    ) -> Result<Answers> {
         let Transact {
             bucket,
             trace,
@@ -451,7 +508,7 @@ impl NodeCore {
         };
         let mut ended = self.route(&request).await;
         // An empty transaction only finds the leader, and a member measures its own requests.
-        if !is_empty && !is_poll && !from_member {
+        if request.calls().next().is_some() && !request.is_long_poll() && !from_member {
             let served = Served {
                 operation: operation(request.calls()),
                 bucket,

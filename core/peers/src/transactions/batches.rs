@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use ringkeep_wire::strong::Answer;
 use tokio::sync::Semaphore;
 
 use super::Sending;
 use super::cutting::{Batch, batches};
+use super::is_final;
 use super::request::TransactResults;
 use super::routing::{Origin, Step, Target, View, Wait};
 use ringkeep_base::budget;
@@ -37,11 +39,17 @@ impl Sending<'_> {
             let run = self.run_batch(batch, transactions, &slots[&batch.node]);
             running.push(budget::share(batch.calls(), calls, run));
         }
-        let mut results = vec![None; transactions.len()];
-        for (index, result) in join_all(running).await.into_iter().flatten() {
-            results[index] = Some(result);
+        let mut results = Vec::new();
+        results.resize_with(transactions.len(), || None);
+        for batch in join_all(running).await {
+            for (index, result) in batch {
+                results[index] = Some(result);
+            }
         }
-        TransactResults(results.into_iter().flatten().collect())
+        let results = results
+            .into_iter()
+            .map(|result| result.expect("each transaction is in a batch"));
+        TransactResults(Vec::from_iter(results).into())
     }
 
     /// Returns the result of each transaction, with its place in the request.
@@ -56,15 +64,34 @@ impl Sending<'_> {
         let mut results = Vec::with_capacity(batch.indexes.len());
         let mut retries = Vec::new();
         for &index in &batch.indexes {
-            let mut routing = self.routing(transactions[index].clone());
-            let mut step = match &mut answers {
-                Some((node, Ok(answers))) => {
-                    let answer = answers
+            let transaction = &transactions[index];
+            let asked = match &mut answers {
+                Some((node, Ok(answers))) => Some((
+                    *node,
+                    Ok(answers
                         .next()
-                        .expect("`ask` returns an answer for each transaction");
-                    routing.receive(*node, Ok(answer), self)
+                        .expect("`ask` returns an answer for each transaction")),
+                )),
+                Some((node, Err(error))) => Some((*node, Err(error.clone()))),
+                None => None,
+            };
+            let known = self
+                .router
+                .session
+                .leader(self.request.shard(transaction.partition));
+            let asked = match asked {
+                Some((_, Ok(Answer::Transacted(done))))
+                    if known.is_some_and(|leader| is_final(&done, leader)) =>
+                {
+                    self.request.free_id(transaction.id, &self.router.session);
+                    results.push((index, Ok(done)));
+                    continue;
                 }
-                Some((node, Err(error))) => routing.receive(*node, Err(error.clone()), self),
+                asked => asked,
+            };
+            let mut routing = self.routing(transaction.clone());
+            let mut step = match asked {
+                Some((node, answer)) => routing.receive(node, answer, self),
                 None => routing.next(self),
             };
             if let Step::Wait(Wait::Probes(_)) = step {
@@ -80,9 +107,7 @@ impl Sending<'_> {
                 }
             }
         }
-        if let Some((_, Ok(done))) = results.last() {
-            self.note_time(done);
-        }
+
         results.extend(join_all(retries).await);
         results
     }
@@ -105,10 +130,8 @@ impl Sending<'_> {
             .map(|index| transactions[*index].clone())
             .collect();
         let partition = own[0].partition;
-        let may_share = false;
-        let answers = self
-            .ask(Target::of(node, self.origin()), own, may_share)
-            .await;
+
+        let answers = self.ask(Target::of(node, self.origin()), own).await;
         drop(slot);
         if answers
             .as_ref()

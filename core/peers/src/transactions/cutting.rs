@@ -93,7 +93,9 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
             call,
         });
     }
-    placed_calls.sort_unstable_by_key(|placed| (placed.partition, placed.index));
+    // One number sorts faster than a pair.
+    placed_calls
+        .sort_unstable_by_key(|placed| u64::from(placed.partition.0) << 48 | placed.index as u64);
 
     let settings = topology.buckets.get(&bucket);
     let is_colocated = settings.is_some_and(|bucket| bucket.colocated);
@@ -121,6 +123,9 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
 
 /// Returns how many of the first commands share a transaction: at least one.
 fn group_len(calls: &[PlacedCall<'_>]) -> usize {
+    if calls.len() == 1 {
+        return 1;
+    }
     let mut size = BatchSize::default();
     let fits = |placed: &&PlacedCall<'_>| size.try_add(std::slice::from_ref(placed.call));
     calls.iter().take_while(fits).count()
@@ -140,7 +145,7 @@ impl Round {
     fn add(&mut self, group: &[PlacedCall<'_>]) {
         let writes = || group.iter().filter(|placed| placed.call.writes());
         let reads = || group.iter().filter(|placed| !placed.call.writes());
-        let is_mixed = writes().next().is_some() && reads().next().is_some();
+        let is_mixed = group.len() > 1 && writes().next().is_some() && reads().next().is_some();
         let are_apart = is_mixed && {
             let written: BTreeSet<_> = writes().map(|placed| placed.call.key()).collect();
             !reads().any(|placed| written.contains(placed.call.key()))

@@ -1,11 +1,12 @@
-//! Brings transactions on strong buckets to the leaders of their shards. `routing` decides on each step. This driver
-//! carries it out: it calls the local leader, sends a frame, or waits.
+//! Brings transactions on strong buckets to the leaders of their shards. A call goes into the `queue` of its known leader.
+//! If it does not end there, `routing` decides on each step. This driver carries it out: it calls the local leader, sends
+//! a frame, or waits.
 
 mod batches;
 mod cutting;
+mod queue;
 mod request;
 mod routing;
-mod sharing;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,9 @@ use super::retry;
 use super::router::{Router, gone, timeout_ms, unexpected};
 use super::source::no_cluster;
 pub use cutting::{BATCH_CALLS_MAX, Round, rounds};
+use queue::InFlight;
+pub(crate) use queue::Queues;
+pub use queue::{cork, uncork};
 pub use request::{TransactRequest, TransactResults};
 use ringkeep_base::Backoff;
 use ringkeep_base::budget;
@@ -24,7 +28,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
-use ringkeep_commands::Outcome;
+use ringkeep_commands::{Call, Command, Outcome};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Topology};
@@ -33,11 +37,11 @@ use ringkeep_wire::strong::{
 };
 use ringkeep_wire::{Request, Response};
 use routing::{Origin, Routing, Step, Target, View, Wait};
-use sharing::InFlight;
-pub(crate) use sharing::Links;
 
 /// The calling node, which may be an owner of the keys.
-pub trait LocalReplica: Sync {
+pub trait LocalReplica: Send + Sync {
+    /// A copy for a task.
+    fn boxed(&self) -> Box<dyn LocalReplica>;
     /// Its number.
     fn number(&self) -> NodeNumber;
     /// Its clock, or 0 if that is wrong.
@@ -46,14 +50,18 @@ pub trait LocalReplica: Sync {
     fn leads(&self, shard: ShardId) -> bool;
     /// This node as the sender of a transaction, if its replica counts.
     fn sender(&self, shard: ShardId) -> Option<Sender>;
-    /// Waits until this node has stored the batch of an early answer, from the update in it or from a later message.
+    /// Applies the update in an early answer.
+    ///
+    /// # Errors
+    /// Errors from the storage engine.
+    fn take_carried(&self, update: &Update) -> Result<()>;
+    /// The wait until this node has stored the batch of an early answer. `None` if it has.
     fn await_batch(
         &self,
         shard: ShardId,
         position: Position,
-        update: Option<Update>,
         deadline: Deadline,
-    ) -> BoxFuture<'_, Result<()>>;
+    ) -> Option<BoxFuture<'_, Result<()>>>;
     /// Seals the topology, so that partitions change their owners only by moves.
     fn seal(&self, deadline: Deadline) -> BoxFuture<'_, Result<()>>;
     /// Runs a batch on this node.
@@ -68,7 +76,7 @@ impl Router {
     /// leader. They have `maybe_applied` and the name of the request if it may have been executed. The whole request
     /// fails with `InvalidArgument` if it is too large or `retry` names another one, and as `lift` says.
     pub async fn transact(
-        &self,
+        self: &Arc<Self>,
         request: &TransactRequest,
         mut topology: Option<Arc<Topology>>,
         local: Option<&dyn LocalReplica>,
@@ -115,15 +123,14 @@ impl Router {
         let transaction = transactions
             .pop()
             .ok_or_else(|| Error::invalid("the request has no transaction"))?;
-        if request.is_forwarded && transaction.again {
-            // An owner has just failed the sender, and may fail this node, too.
-            Box::pin(sending.probe(sending.owners(transaction.partition))).await;
-        }
-        let mut routing = sending.routing(transaction);
-        let first = routing.next(&sending);
-        let done = sending.drive(routing, first).await?;
+        let done = sending.transact_one(transaction).await?;
         Ok(TransactResults(smallvec![Ok(done)]))
     }
+}
+
+/// Whether the known leader has ended a transaction, so that it needs no routing.
+fn is_final(done: &Transacted, known_leader: NodeNumber) -> bool {
+    done.leader == known_leader && done.outcome != Outcome::Unknown
 }
 
 /// Checks that there is a topology, and that it has a bucket.
@@ -138,7 +145,7 @@ fn with_bucket(topology: Option<Arc<Topology>>, bucket: BucketId) -> Result<Arc<
 /// A request on its way.
 #[derive(Clone)]
 struct Sending<'a> {
-    router: &'a Router,
+    router: &'a Arc<Router>,
     request: &'a TransactRequest,
     local: Option<&'a dyn LocalReplica>,
     /// It has the request's bucket, and is fetched again between rounds.
@@ -159,14 +166,49 @@ impl<'a> Sending<'a> {
         )
     }
 
+    async fn transact_one(&self, transaction: Transaction) -> Result<Transacted> {
+        let partition = transaction.partition;
+        if self.request.is_forwarded && transaction.again {
+            // An owner has just failed the sender, and may fail this node, too.
+            Box::pin(self.probe(self.owners(partition))).await;
+        }
+        let mut asked = None;
+        if self.may_share(&transaction)
+            && let Some(leader) = self.known_leader(partition, &self.owners(partition))
+        {
+            match self.ask_in_turn(leader, &transaction).await {
+                Ok(Answer::Transacted(done)) if is_final(&done, leader) => {
+                    self.request.free_id(transaction.id, &self.router.session);
+                    return Ok(done);
+                }
+                answer => asked = Some((leader, answer)),
+            }
+        }
+        Box::pin(self.route(transaction, asked)).await
+    }
+
+    /// Searches for the leader. `asked` has the node and the answer of the first attempt, if there was one.
+    async fn route(
+        &self,
+        transaction: Transaction,
+        asked: Option<(NodeNumber, Result<Answer>)>,
+    ) -> Result<Transacted> {
+        let mut routing = self.routing(transaction);
+        let step = match asked {
+            Some((node, answer)) => routing.receive(node, answer, self),
+            None => routing.next(self),
+        };
+        self.clone().drive(routing, step).await
+    }
+
     /// Carries out the steps of a transaction until it has ended.
     async fn drive(mut self, mut routing: Routing<'_>, mut step: Step) -> Result<Transacted> {
         loop {
             step = match step {
                 Step::Ask(target) => {
                     let transactions = smallvec![routing.transaction.clone()];
-                    let may_share = routing.is_first_attempt && self.may_share();
-                    let answers = self.ask(target, transactions, may_share).await;
+
+                    let answers = self.ask(target, transactions).await;
                     let answer = answers.map(|mut answers| answers.swap_remove(0));
                     routing.receive(target.node(), answer, &self)
                 }
@@ -175,41 +217,55 @@ impl<'a> Sending<'a> {
                     Ok(()) => routing.next(&self),
                     Err(error) => routing.fail(error),
                 },
-                Step::Done(result) => return result.inspect(|done| self.note_time(done)),
+                Step::Done(result) => return result,
             };
         }
     }
 
     /// Whether the request is an ordinary call of this process, which can share its frame with others.
-    fn may_share(&self) -> bool {
+    fn may_share(&self, transaction: &Transaction) -> bool {
         let request = self.request;
         let is_own = !request.is_forwarded && budget::client().is_none();
-        let is_ordinary = !request.stale && !request.has_independent_calls;
-        is_own && is_ordinary && request.retry.is_none()
+        let is_ordinary =
+            !request.stale && !request.has_independent_calls && request.retry.is_none();
+        let is_quick = |call: &Call| !matches!(call.command, Command::Poll | Command::Snapshot);
+        is_own
+            && is_ordinary
+            && transaction.calls.first().is_some_and(is_quick)
+            && self.origin() != Origin::Attached
     }
 
     /// Makes one attempt, and returns an answer for each transaction. The error is that of the connection.
-    async fn ask(
+    fn ask(
         &self,
         target: Target,
-        mut transactions: Transactions,
-        may_share: bool,
-    ) -> Result<Answers> {
-        let request = self.request;
-        let is_long_poll = request.is_long_poll();
-        let in_flight = match (target, self.local) {
-            (Target::Send(node), Some(_)) if !is_long_poll => {
-                Some(InFlight::begin(self.router, node))
+        transactions: Transactions,
+    ) -> impl Future<Output = Result<Answers>> {
+        let frame = match target {
+            Target::Send(node) if !self.request.is_long_poll() => {
+                Some(self.router.queues.begin(node, self.request.bucket))
             }
             _ => None,
         };
-        let mut senders = SmallVec::<[_; 1]>::new();
+        self.ask_in(frame, target, transactions)
+    }
+
+    /// Like `ask`, in a frame that its queue has counted.
+    async fn ask_in(
+        &self,
+        frame: Option<InFlight>,
+        target: Target,
+        mut transactions: Transactions,
+    ) -> Result<Answers> {
+        let request = self.request;
+        let is_long_poll = request.is_long_poll();
+        let mut senders = SmallVec::<[_; 1]>::with_capacity(transactions.len());
         let mut changed = Epoch::default();
         for transaction in &mut transactions {
             // This also removes what a client claims.
             transaction.sender = self.sender(target, transaction);
             if let Some(sender) = &mut transaction.sender {
-                sender.takes_update = in_flight.as_ref().is_some_and(InFlight::is_alone);
+                sender.takes_update = frame.as_ref().is_some_and(|frame| frame.is_alone);
             }
             senders.push((transaction.partition, transaction.sender));
             changed = changed.max(
@@ -226,31 +282,26 @@ impl<'a> Sending<'a> {
             self.topology.required_epoch(changed),
             timeout_ms,
         );
-        if let (Target::Here(_), Some(local)) = (target, self.local) {
-            let answers = local.answer(batch).await;
-            return Ok(answers.unwrap_or_else(|error| vec![Answer::Failed(error); count]));
-        }
+        batch.is_shared = frame.as_ref().is_some_and(|frame| frame.is_shared);
         batch.forward = matches!(target, Target::Forward(_));
-        // A caller with little time left would shorten the attempt of all others.
-        let may_share = may_share && deadline < request.deadline;
-        let mut answers = match &in_flight {
-            Some(in_flight) if may_share && in_flight.is_worth_sharing() => {
-                vec![in_flight.share(batch, deadline).await?]
-            }
-            _ => {
-                let message = Request::Transact(batch);
-                let peers = &self.router.peers;
-                let response = peers.call(target.node(), message, deadline).await?;
-                answers_of(response, count)
-            }
+        let mut answers = if let (Target::Here(_), Some(local)) = (target, self.local) {
+            let answers = local.answer(batch).await;
+            answers.unwrap_or_else(|error| vec![Answer::Failed(error); count])
+        } else {
+            let asking =
+                self.router
+                    .peers
+                    .start_call(target.node(), Request::Transact(batch), deadline);
+            answers_of(asking.await?, count)
         };
         for (answer, (partition, sender)) in answers.iter_mut().zip(senders) {
-            if let (Answer::Early(early), Some(sender)) = (&mut *answer, sender) {
+            if let (Answer::Early(early), Some(sender)) = (&*answer, sender) {
                 *answer = self
                     .commit_early(early, partition, sender.term, deadline)
                     .await;
             }
         }
+        self.note_time(&answers);
         Ok(answers)
     }
 
@@ -267,7 +318,7 @@ impl<'a> Sending<'a> {
     /// Makes an early answer final, once this node has stored its batch.
     async fn commit_early(
         &self,
-        early: &mut Early,
+        early: &Early,
         partition: PartitionId,
         term: Term,
         deadline: Deadline,
@@ -278,9 +329,15 @@ impl<'a> Sending<'a> {
             term,
             version: early.version,
         };
-        let is_asked_for = |update: &mut Update| update.shard == shard && update.term == term;
-        let update = early.update.take_if(is_asked_for);
-        match local.await_batch(shard, position, update, deadline).await {
+        let is_asked_for = |update: &&Update| update.shard == shard && update.term == term;
+        let carried = early.update.as_ref().filter(is_asked_for);
+        let mut stored = carried.map_or(Ok(()), |update| local.take_carried(update));
+        if stored.is_ok()
+            && let Some(arrival) = local.await_batch(shard, position, deadline)
+        {
+            stored = arrival.await;
+        }
+        match stored {
             Ok(()) => Answer::Transacted(early.done.clone()),
             Err(error) => {
                 let text = format!("this node has not stored the write: {}", error.message());
@@ -292,7 +349,7 @@ impl<'a> Sending<'a> {
     }
 
     async fn wait(&mut self, wait: Wait) -> Result<()> {
-        let Router { env, source, .. } = self.router;
+        let Router { env, source, .. } = &**self.router;
         let deadline = self.request.deadline;
         match wait {
             Wait::Probes(owners) => {
@@ -325,7 +382,7 @@ impl<'a> Sending<'a> {
 
     /// Gives an id and a time to each transaction that writes.
     async fn identify(&self, transactions: &mut [Transaction]) -> Result<()> {
-        let Router { env, session, .. } = self.router;
+        let Router { env, session, .. } = &**self.router;
         let Some(first) = transactions.iter().find(|transaction| transaction.writes()) else {
             return Ok(());
         };
@@ -359,14 +416,19 @@ impl<'a> Sending<'a> {
             request: &request,
             ..self.clone()
         };
-        let mut routing = sending.routing(Transaction::new(partition, []));
-        let first = routing.next(&sending);
-        Ok(sending.drive(routing, first).await?.now)
+        Ok(sending
+            .route(Transaction::new(partition, []), None)
+            .await?
+            .now)
     }
 
-    fn note_time(&self, done: &Transacted) {
-        if done.outcome != Outcome::Unknown {
-            self.router.session.heard(done.now, self.router.env.now());
+    fn note_time(&self, answers: &[Answer]) {
+        for answer in answers.iter().rev() {
+            if let Answer::Transacted(done) = answer
+                && done.outcome != Outcome::Unknown
+            {
+                return self.router.session.heard(done.now, self.router.env.now());
+            }
         }
     }
 }
@@ -420,7 +482,8 @@ impl View for Sending<'_> {
     }
 
     fn answers(&self, node: NodeNumber) -> bool {
-        self.router.peers.reaches(node) && !self.router.peers.avoided(node)
+        self.origin() == Origin::Member(node)
+            || self.router.peers.reaches(node) && !self.router.peers.avoided(node)
     }
 
     fn is_late(&self) -> bool {

@@ -1,9 +1,11 @@
 //! A request to a strong bucket, and its results.
 
+use ringkeep_wire::strong::RequestId;
 use smallvec::{SmallVec, smallvec};
 
 use crate::request::Caller;
 use crate::retry::{self, Naming};
+use crate::session::Session;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
@@ -211,6 +213,13 @@ impl TransactRequest {
             timeout_ms,
             reply_bytes_max,
             transactions,
+        }
+    }
+
+    /// Frees the slot of an id, unless another node or an earlier call has taken it.
+    pub(super) fn free_id(&self, id: RequestId, session: &Session) {
+        if id != RequestId::default() && !self.is_forwarded && self.retry.is_none() {
+            session.end(id);
         }
     }
 

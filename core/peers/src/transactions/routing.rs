@@ -15,7 +15,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_commands::Outcome;
 use ringkeep_ring::preference::Nodes;
-use ringkeep_wire::strong::{Answer, RequestId, Transacted, Transaction};
+use ringkeep_wire::strong::{Answer, Transacted, Transaction};
 
 /// Rounds before a transaction fails. An election fits into this time.
 const ROUNDS: u32 = 8;
@@ -127,8 +127,7 @@ pub(super) struct Routing<'a> {
     session: &'a Session,
     /// The next attempt.
     pub(super) transaction: Transaction,
-    /// Whether no node has been asked yet.
-    pub(super) is_first_attempt: bool,
+
     search: Search,
 }
 
@@ -144,7 +143,7 @@ impl<'a> Routing<'a> {
             request,
             session,
             transaction,
-            is_first_attempt: true,
+
             search: Search::default(),
         }
     }
@@ -172,7 +171,6 @@ impl<'a> Routing<'a> {
         answer: Result<Answer>,
         view: &impl View,
     ) -> Step {
-        self.is_first_attempt = false;
         if let Ok(Answer::Transacted(done)) = answer {
             return self.receive_outcome(done, view);
         }
@@ -216,7 +214,7 @@ impl<'a> Routing<'a> {
                 _ => Some(retry::name(self.cluster, self.request, &self.transaction)),
             }
         } else {
-            self.free_id();
+            self.request.free_id(self.transaction.id, self.session);
             None
         };
         Step::Done(Err(error
@@ -235,7 +233,7 @@ impl<'a> Routing<'a> {
                 find out";
             return self.fail(Error::new(ErrorKind::Timeout, text));
         }
-        self.free_id();
+        self.request.free_id(self.transaction.id, self.session);
         if !is_unknown || self.request.is_forwarded || done.now == self.transaction.seen {
             return Step::Done(Ok(done));
         }
@@ -363,14 +361,5 @@ impl<'a> Routing<'a> {
             None if is_overloaded => Wait::Overload(backoff.pause()),
             None => Wait::Election(backoff.pause()),
         })
-    }
-
-    /// Frees the slot of the id, unless another node or an earlier call has taken it.
-    fn free_id(&self) {
-        let id = self.transaction.id;
-        if id != RequestId::default() && !self.request.is_forwarded && self.request.retry.is_none()
-        {
-            self.session.end(id);
-        }
     }
 }

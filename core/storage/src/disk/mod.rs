@@ -220,6 +220,10 @@ impl Engine for DiskEngine {
         }
     }
 
+    fn last_synced(&self) -> Lsn {
+        self.shared.log.synced()
+    }
+
     fn durability(&self) -> Durability {
         self.shared.settings.durability
     }

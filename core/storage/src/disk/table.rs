@@ -19,7 +19,7 @@ use crate::key::DATA;
 use crate::tree_key::TreeKey;
 
 /// Enough shards for little lock contention, few enough to keep an empty table small.
-const SHARDS: usize = 32;
+const SHARDS: usize = u32::BITS as usize;
 /// New keys that are collected before they are sorted. Sorting in groups saves most writes a lookup in a tree
 /// that does not fit the CPU cache. Scans sort the rest first.
 const UNORDERED_MAX: usize = 256;
@@ -208,7 +208,10 @@ pub(super) struct MemoryTable {
 pub(super) struct Locked<'a> {
     table: &'a MemoryTable,
     hashes: SmallVec<[u64; 4]>,
-    guards: SmallVec<[(usize, MutexGuard<'a, Shard>); 4]>,
+    /// One bit for each locked shard.
+    numbers: u32,
+    /// In the order of the shards.
+    guards: SmallVec<[MutexGuard<'a, Shard>; 4]>,
 }
 
 impl MemoryTable {
@@ -284,20 +287,24 @@ impl MemoryTable {
 
     /// Locks the shards of these operations, in ascending order to prevent deadlocks.
     pub(super) fn lock(&self, operations: &[Operation]) -> Locked<'_> {
-        let hashes: SmallVec<[u64; 4]> = operations
-            .iter()
-            .map(|operation| hash(&operation.key))
-            .collect();
-        let mut numbers: SmallVec<[usize; 4]> = hashes.iter().map(|hash| shard_of(*hash)).collect();
-        numbers.sort_unstable();
-        numbers.dedup();
-        let guards = numbers
-            .into_iter()
-            .filter_map(|number| Some((number, self.shards.get(number)?.lock())))
-            .collect();
+        let mut hashes = SmallVec::with_capacity(operations.len());
+        let mut numbers = 0_u32;
+        for operation in operations {
+            let hash = hash(&operation.key);
+            hashes.push(hash);
+            numbers |= 1 << shard_of(hash);
+        }
+        let mut guards = SmallVec::with_capacity(operations.len().min(SHARDS));
+        let mut left = numbers;
+        while let Some(shard) = self.shards.get(left.trailing_zeros() as usize) {
+            guards.push(shard.lock());
+            // Clears the lowest bit.
+            left &= left - 1;
+        }
         Locked {
             table: self,
             hashes,
+            numbers,
             guards,
         }
     }
@@ -465,9 +472,8 @@ impl Locked<'_> {
                 self.table.bytes.fetch_add(bytes, Ordering::Relaxed);
             }
             for (Operation { key, value }, hash) in part.iter().zip(&mut hashes) {
-                let number = shard_of(*hash);
-                let Some((_, shard)) = self.guards.iter_mut().find(|(locked, _)| *locked == number)
-                else {
+                let earlier = self.numbers & ((1 << shard_of(*hash)) - 1);
+                let Some(shard) = self.guards.get_mut(earlier.count_ones() as usize) else {
                     unreachable!("lock took the shard of every operation");
                 };
                 // A slot hides the ingested version, so one that exists must get the new value, too.

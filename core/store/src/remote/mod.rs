@@ -289,7 +289,7 @@ struct ClientCore {
     predecessors: u64,
     peers: Arc<Peers>,
     source: Arc<FetchedTopology>,
-    router: Router,
+    router: Arc<Router>,
     /// The obstacle that the last wait for `ready` has found.
     unready: Mutex<Option<String>>,
 }

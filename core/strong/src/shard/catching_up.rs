@@ -234,6 +234,7 @@ impl State {
                 &mut batch,
                 id,
                 self.hard_state.generation,
+                &self.has_expiries,
                 key,
                 record.clone(),
                 engine,

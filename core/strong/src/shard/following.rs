@@ -92,7 +92,7 @@ impl State {
             batch.delete(keys::batch(id, generation, number));
         }
         self.delete_surplus(id, &mut batch);
-        put_update(id, generation, first, update, &mut batch, engine);
+        put_update(id, self, first, update, &mut batch, engine);
         let noted = self.note_changes(id, update.since, &update.batches, &mut batch);
         let frees = update.uses_reserve || self.frees_space(id, &update.records, engine);
         let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
@@ -143,7 +143,9 @@ impl State {
             && !update.uses_reserve
             && !update.records.is_empty()
             && update.records.iter().all(|(_, record)| record.is_some());
-        let confirms = update.records.is_empty() && position.term == update.term;
+        let confirms = update.records.is_empty()
+            && update.version == position.version
+            && position.term == update.term;
         !self.dropped
             && self.hard_state.replica_state == ReplicaState::Whole
             && !self.is_partial()
@@ -151,7 +153,6 @@ impl State {
             && update.term == self.hard_state.current_term
             && position != Position::default()
             && update.since == position
-            && update.committed <= self.committed
             && if update.batches.is_empty() {
                 confirms
             } else {
@@ -168,14 +169,7 @@ impl State {
         engine: &dyn Engine,
     ) {
         self.delete_surplus(id, batch);
-        put_update(
-            id,
-            self.hard_state.generation,
-            self.backlog.next(),
-            update,
-            batch,
-            engine,
-        );
+        put_update(id, self, self.backlog.next(), update, batch, engine);
     }
 
     /// Records that an update is stored.
@@ -194,14 +188,23 @@ impl State {
 /// shard batch.
 fn put_update(
     id: ShardId,
-    generation: u64,
+    state: &State,
     first: u64,
     update: &Update,
     batch: &mut Batch,
     engine: &dyn Engine,
 ) {
+    let generation = state.hard_state.generation;
     for (key, record) in &update.records {
-        keys::put_record(batch, id, generation, key, record.clone(), engine);
+        keys::put_record(
+            batch,
+            id,
+            generation,
+            &state.has_expiries,
+            key,
+            record.clone(),
+            engine,
+        );
     }
     let count = update.batches.len();
     let skipped = count.saturating_sub(backlog::STORED);

@@ -75,10 +75,10 @@ impl Leader {
             }
             return Ok(Ok(outcome));
         }
-        let version = match self
-            .appender
-            .next_version(state.backlog.position().version.max(*seen).max(floor))
-        {
+        let version = match self.appender.next_version(
+            run.reading(&self.deps.env),
+            state.backlog.position().version.max(*seen).max(floor),
+        ) {
             Ok(version) => version,
             Err(needed) => return Ok(Err(needed)),
         };

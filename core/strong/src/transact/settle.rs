@@ -16,6 +16,7 @@ impl Leader {
         answers: &mut [Answer],
         deadline: Deadline,
     ) {
+        run.confirmations.send(&self.replicator);
         let Run {
             request,
             waiting,

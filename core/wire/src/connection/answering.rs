@@ -73,6 +73,8 @@ impl Connection {
             );
         }
         let is_short = is_short(request.kind());
+        let rarely_waits =
+            self.theirs.role != Role::Client && !matches!(request.kind(), Kind::Write | Kind::Read);
         let ends_with_client = self.theirs.role == Role::Client && !writes(&request);
         let response = Some(match &admitted {
             Some(admitted) => self.serve(handler, request, admitted),
@@ -86,7 +88,10 @@ impl Connection {
             admitted,
             ends_with_client,
         };
-        // Both ways poll the request once right here. A long one gets a task only if it has to wait.
+        // A request that ends at its first poll needs neither a place among the others nor a task.
+        if (rarely_waits || !is_short) && poll_once(Pin::new(&mut answer)).await.is_some() {
+            return;
+        }
         if is_short {
             answers.push(answer);
             poll_fn(|context| {
@@ -94,7 +99,7 @@ impl Connection {
                 Poll::Ready(())
             })
             .await;
-        } else if poll_once(Pin::new(&mut answer)).await.is_none() {
+        } else {
             let connection = Arc::clone(self);
             self.env.spawn(async move {
                 tokio::select! {
@@ -199,6 +204,7 @@ fn is_short(kind: Kind) -> bool {
         kind,
         Kind::Transact
             | Kind::Replicate
+            | Kind::Confirm
             | Kind::Write
             | Kind::Read
             | Kind::Apply

@@ -7,10 +7,12 @@ use crate::codec::{Reader, put_epoch, put_short_bytes};
 use crate::frame::Kind;
 use crate::ingest::Ingest;
 use crate::layout::Layout;
+use crate::layout::{Field, Fixed};
 use crate::listing::Listing;
 use crate::merkle::MerkleRequest;
 use crate::message::{EMPTY, KEY_BYTES_MAX, Route, put_expiry, read_expiry};
 use crate::shipment::Shipment;
+use crate::strong::TRANSACTIONS_MAX;
 use crate::strong::{Ballot, put_updates, read_updates};
 use crate::transaction::Transact;
 use ringkeep_base::error::{Error, Result};
@@ -66,6 +68,7 @@ impl Request {
             }
             Self::Ballot(ballot) => ballot.put(head),
             Self::Lease(request) => request.put(head),
+            Self::Confirm(terms) => Field::<Fixed>::put_field(terms, head),
             Self::Feed(request) => request.put(head),
             Self::List(listing) => listing.put(head),
         }
@@ -156,6 +159,10 @@ impl Request {
                 updates: read_updates(&mut reader)?,
             },
             Kind::Ballot => Self::Ballot(Ballot::read(&mut reader)?),
+            Kind::Confirm => Self::Confirm(Field::<Fixed>::read_field(
+                &mut reader,
+                (TRANSACTIONS_MAX, ((), ())),
+            )?),
             Kind::Lease => Self::Lease(Layout::read(&mut reader)?),
             Kind::Feed => Self::Feed(Layout::read(&mut reader)?),
             Kind::List => Self::List(Listing::read(&mut reader)?),

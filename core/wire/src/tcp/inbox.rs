@@ -169,6 +169,16 @@ where
 impl<R: AsyncRead + Unpin> TcpReceiver<R> {
     /// Reads available data. Returns false at the end of the stream.
     async fn fill(&mut self) -> Result<bool> {
+        if self.charge.is_some() {
+            // Boxed, because its timers would make the future of each read too large for the allocator's fast path.
+            return Box::pin(self.fill_from_client()).await;
+        }
+        self.buffers.make_room(self.decoder.missing());
+        self.buffers.read(&mut self.reader, &self.remote).await
+    }
+
+    /// Like `fill`, within the memory and the time that a client has.
+    async fn fill_from_client(&mut self) -> Result<bool> {
         let Self {
             buffers,
             reader,
@@ -177,10 +187,7 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
             ..
         } = self;
         let missing = self.decoder.missing();
-        let Some(charge) = &mut self.charge else {
-            buffers.make_room(missing);
-            return buffers.read(reader, remote).await;
-        };
+        let charge = self.charge.as_mut().expect("a client has a charge");
         if missing > 0 && self.deadline.is_none() {
             self.deadline = Some(env.deadline(client_time(missing)));
         }

@@ -150,6 +150,10 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 first.calls = vec![first.calls[0].clone(); ringkeep_commands::CALLS_MAX + 1].into();
                 true
             }
+            Request::Confirm(terms) => {
+                *terms = vec![terms[0]; crate::strong::TRANSACTIONS_MAX + 1];
+                true
+            }
             Request::Lease(request) => {
                 request.shards = vec![request.shards[0]; crate::strong::LEASED_SHARDS_MAX + 1];
                 true

@@ -76,6 +76,7 @@ fn transactions() -> Transactions {
                 node: NodeNumber(3),
                 term: TERM,
                 takes_update: true,
+                stored: Time(7),
             }),
             ..second
         },
@@ -232,6 +233,7 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
                 shards: vec![(SHARD, TERM)],
             }),
         ),
+        ("confirm", Request::Confirm(vec![(SHARD, TERM)])),
     ]
 }
 
@@ -385,6 +387,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         ("vote", Response::Vote(vote)),
         ("listed", Response::Listed(listed)),
         ("leased", Response::Leased(leased)),
+        ("confirmed", Response::Confirmed(true)),
         ("fed", fed()),
     ]
 }

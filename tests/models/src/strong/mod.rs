@@ -36,6 +36,8 @@ pub(crate) enum Flaw {
     ReadsUnconfirmed,
     /// Acknowledgements from before a read's arrival confirm the leader for this read.
     OldConfirmations,
+    /// A replica confirms a leader although it has promised a later term.
+    ConfirmsAnyTerm,
     /// A leader answers a read although the value is not committed.
     ReadsUncommitted,
     /// A replica keeps changes of a deposed leader that the new leader does not have.
@@ -171,6 +173,11 @@ pub(crate) enum Action {
         leader: usize,
         node: usize,
     },
+    /// A replica tells a leader that it still follows its term, whichever batches it has.
+    Confirm {
+        leader: usize,
+        node: usize,
+    },
     /// A replica receives a page of a catch-up: the first key, or both.
     Page {
         leader: usize,
@@ -245,6 +252,7 @@ impl Model for World {
                 op,
                 attempt,
             } => self.execute(&mut state, leader, op, attempt),
+            Action::Confirm { leader, node } => self.confirm(&mut state, leader, node),
             Action::Damage(node) => self.damage(&mut state, node),
             Action::Sync(node) => self.sync(&mut state, node),
             Action::LosePower(node) => self.lose_power(&mut state, node),

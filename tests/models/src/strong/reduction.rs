@@ -24,7 +24,10 @@ impl World {
         ) {
             return;
         }
-        let reads_alone = matches!(self.flaw, Flaw::ReadsUnconfirmed | Flaw::OldConfirmations);
+        let reads_alone = matches!(
+            self.flaw,
+            Flaw::ReadsUnconfirmed | Flaw::ConfirmsAnyTerm | Flaw::OldConfirmations
+        );
         // Such a leader may still grant a lease, or get a request from an owner.
         let reads_alone = reads_alone || self.leases > 0 || self.senders != 0;
         for node in 0..NODES {

@@ -141,12 +141,21 @@ impl World {
         if state.batch(data.last).term == term || self.flaw == Flaw::NoFirstBatch {
             state.leaders[leader].acknowledged[node] = data.last;
         }
-        for waiting in state
-            .waiting
-            .iter_mut()
-            .filter(|waiting| usize::from(waiting.leader) == leader + 1)
-        {
-            waiting.confirmed |= u8::from(waiting.reads) << node;
+        state.confirm_reads(leader, node);
+    }
+
+    /// A follower confirms the reads that wait at its leader. It looks at neither its log nor its disk.
+    pub(super) fn confirm(&self, state: &mut State, leader: usize, node: usize) {
+        let Replica {
+            data,
+            promised,
+            knows,
+            ..
+        } = state.replicas[node];
+        let is_whole = data.replica_state == ReplicaState::Whole && data.partial.is_none();
+        let follows = promised == state.leaders[leader].term || self.flaw == Flaw::ConfirmsAnyTerm;
+        if is_whole && follows && !has(self.stage(knows).removed, leader) {
+            state.confirm_reads(leader, node);
         }
     }
 

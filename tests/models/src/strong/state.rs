@@ -251,6 +251,15 @@ impl State {
         })
     }
 
+    /// Counts a node for all reads that wait at a leader.
+    pub(crate) fn confirm_reads(&mut self, leader: usize, node: usize) {
+        for waiting in &mut self.waiting {
+            if waiting.reads && waiting.leader == numbered_node(leader) {
+                waiting.confirmed |= 1 << node;
+            }
+        }
+    }
+
     /// A node stops leading. Its clients receive no answers.
     pub(crate) fn depose(&mut self, node: usize) {
         self.leaders[node] = Leader::default();

@@ -448,6 +448,7 @@ fn a_leader_without_a_first_batch_is_seen() {
 fn a_read_that_waits_for_too_little_is_seen() {
     is_seen(Flaw::ReadsUnconfirmed, PLAIN);
     is_seen(Flaw::OldConfirmations, PLAIN);
+    is_seen(Flaw::ConfirmsAnyTerm, PLAIN);
     is_seen(
         Flaw::ReadsUncommitted,
         World {

@@ -246,6 +246,7 @@ impl World {
         let owners = stage.owners() & !stage.removed;
         for node in (0..NODES).filter(|node| *node != leader && has(owners, *node)) {
             actions.push(Action::Acknowledge { leader, node });
+            actions.push(Action::Confirm { leader, node });
             if self.copies || state.replicas[node].data.replica_state == ReplicaState::Incomplete {
                 actions.extend([true, false].map(|is_last| Action::Page {
                     leader,

@@ -93,6 +93,44 @@ fn the_put_of_a_follower_takes_four_frames() {
 }
 
 #[test]
+fn a_follower_reads_its_own_write_in_one_round_trip() {
+    run(
+        9,
+        Durability::Interval,
+        async |world, [leader, sender, third]| {
+            let network = world.cluster.network();
+            network.set_usual(LinkQuality {
+                delay: SECOND / 100,
+                ..LinkQuality::default()
+            });
+            network.cut_both(&format!("m{leader}"), &format!("m{third}"));
+            jobs(world, sender).put("k", "2").await.unwrap();
+            let began_ms = world.stopwatch.elapsed_ms();
+            assert_eq!(jobs(world, sender).get("k").await.unwrap().unwrap(), "2");
+            assert!(world.stopwatch.elapsed_ms() - began_ms < 30);
+        },
+    );
+}
+
+#[test]
+fn the_leader_writes_without_a_long_wait_whichever_follower_is_silent() {
+    for silent in [1, 2] {
+        run(10, Durability::Interval, async |world, owners| {
+            world.cluster.apply(&Fault::Isolate {
+                node: owners[silent],
+            });
+            for sum in 2..20 {
+                let counted = jobs(world, owners[0])
+                    .incr("k", 1)
+                    .timeout(SECOND / 20)
+                    .await;
+                assert_eq!(counted.unwrap(), sum);
+            }
+        });
+    }
+}
+
+#[test]
 fn a_carried_update_survives_its_leader() {
     run(
         4,
@@ -179,27 +217,51 @@ fn a_write_counts_once_if_its_sender_does_not_get_the_batch() {
     );
 }
 
-/// The second owner is elected without the first, which the third one still takes for the leader.
+/// The second owner is elected without the first, which the third one still takes for the leader. Returns whether the
+/// owner with the index `reader` then reads the former value.
+fn reads_at_a_deposed_leader(seed: u64, reader: usize) -> bool {
+    run(seed, Durability::Sync, async |world, owners| {
+        let [first, second, _] = owners;
+        world
+            .cluster
+            .network()
+            .cut_both(&format!("m{first}"), &format!("m{second}"));
+        world.cluster.apply(&Fault::Kill { node: second });
+        world.cluster.apply(&Fault::Restart { node: second });
+        world.env.sleep(5 * SECOND).await;
+        let put = jobs(world, second).put("k", "2").await;
+        put.is_ok()
+            && matches!(jobs(world, owners[reader]).get("k").await, Ok(Some(value)) if value == "1")
+    })
+}
+
 #[test]
 fn a_sender_that_confirms_a_deposed_leader_is_caught() {
     is_caught(Bug::SenderOfAnyTerm, |seed| {
-        run(
-            seed,
-            Durability::Sync,
-            async |world, [first, second, third]| {
-                world
-                    .cluster
-                    .network()
-                    .cut_both(&format!("m{first}"), &format!("m{second}"));
-                world.cluster.apply(&Fault::Kill { node: second });
-                world.cluster.apply(&Fault::Restart { node: second });
-                world.env.sleep(SECOND).await;
-                let put = jobs(world, second).put("k", "2").await;
-                put.is_ok()
-                    && matches!(jobs(world, third).get("k").await, Ok(Some(value)) if value == "1")
-            },
-        )
+        reads_at_a_deposed_leader(seed, 2)
     });
+}
+
+#[test]
+fn a_follower_that_confirms_a_deposed_leader_is_caught() {
+    is_caught(Bug::ConfirmsAnyTerm, |seed| {
+        reads_at_a_deposed_leader(seed, 0)
+    });
+}
+
+#[test]
+fn the_leader_reads_without_a_long_wait_whichever_follower_is_silent() {
+    for silent in [1, 2] {
+        run(8, Durability::Interval, async |world, owners| {
+            world.cluster.apply(&Fault::Isolate {
+                node: owners[silent],
+            });
+            for _ in 0..20 {
+                let read = jobs(world, owners[0]).get("k").timeout(SECOND / 5).await;
+                assert_eq!(read.unwrap().unwrap(), "1");
+            }
+        });
+    }
 }
 
 /// The leader's answer is faster than its updates, and it is killed as soon as the write has returned.
