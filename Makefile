@@ -2,11 +2,12 @@
 
 PREFIX ?= /usr/local
 DATA ?=
+COUNTS ?=
 HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 TARGET ?= $(HOST)
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 
-.PHONY: help demo test test-all lint docs build install dist dist-sources bench soak fmt clean
+.PHONY: help demo test test-all lint docs build install dist dist-sources bench counts soak fmt clean
 
 help:
 	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, replace each, delete all'
@@ -19,6 +20,7 @@ help:
 	@echo 'make dist [TARGET=]   make the packages for users: a wheel, an npm package, an archive of the C library'
 	@echo 'make dist-sources     make the source distribution for Python and the crates, and compile them'
 	@echo 'make bench soak       benchmarks beside other stores; hours of random tests'
+	@echo 'make counts [COUNTS=] count instructions, allocations and system calls, and check their budgets; COUNTS has options'
 	@echo 'make fmt clean        format the sources; remove everything that was built'
 
 demo:
@@ -52,7 +54,7 @@ install:
 
 dist:
 	@scripts/setup dist
-	@scripts/build release $(TARGET)
+	@scripts/build dist $(TARGET)
 	@scripts/pack dist $(TARGET)
 	@scripts/registries dist
 	@! find dist -name '*.whl' -size +15360k | grep . || { echo 'the wheel exceeds 15 MiB'; exit 1; }
@@ -66,6 +68,11 @@ dist-sources:
 
 bench:
 	@scripts/bench
+
+counts:
+	@scripts/setup counts
+	@scripts/build dist
+	@build/.venv/bin/python benches/counts/counts.py $(COUNTS)
 
 soak:
 	@scripts/soak

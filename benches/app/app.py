@@ -3,6 +3,8 @@
 The caller's process is a member of a ring of three, on disk. Redis is one local server without persistence. The
 stores take turns. Prints medians, and the CPU time of the caller and its servers for each call.
 
+The floor is a C program with only the frames and log writes of a ring. It shows the speed that the protocol allows.
+
 The workers are threads or tasks of the caller, and their CPU time includes the pushes. The watcher is a client in
 another process, whose CPU time is not counted.
 
@@ -38,6 +40,8 @@ ROWS = [
     ("`incr` ÷ Redis", "ring incr", "redis incr", 0.7, 1.1),
     ("`get_many` of 100 keys ÷ `MGET`", "ring get_many", "redis get_many", 0.5, 1.2),
     ("take and release a lock ÷ Redis", "ring lock", "redis lock", 0.7, 1.1),
+    ("64 callers: `get` ÷ Redis", "ring get x64", "redis get x64", 1.3, 3),
+    ("64 callers: `put` ÷ Redis", "ring put x64", "redis put x64", 0.9, 2),
     ("one node alone: `get` ÷ lmdb", "alone get", "embedded get", 0.8, 1.1),
     ("one node alone: `put` ÷ rocksdict or classic-level", "alone put", "embedded put", 0.9, 2),
     ("jobs, 4 workers ÷ `LMOVE` and `LREM`", "ring jobs", "redis jobs", 0.6, 1.2),
@@ -66,6 +70,25 @@ def running(*command: object, stderr: int | None = subprocess.DEVNULL) -> Iterat
             os.killpg(process.pid, signal.SIGKILL)
 
 
+def build_floor(directory: str) -> None:
+    """Compiles the floor as a program, as a library for Python, and as an addon for Node.js."""
+    compiler = ["cc", "-O2", str(HERE / "floor/floor.c")]
+    shared = [*compiler, "-shared", "-fPIC"]
+    subprocess.run([*compiler, "-o", f"{directory}/floor"], check=True)
+    subprocess.run([*shared, "-o", f"{directory}/floor.so"], check=True)
+    node = Path(shutil.which("node") or "/usr/bin/node").resolve()
+    headers = node.parents[1] / "include/node"
+    if not headers.is_dir():
+        print(f"skipped: the floor in Node.js needs the headers in {headers}")
+        return
+    subprocess.run([*shared, f"-I{headers}", HERE / "floor/addon.c", "-o", f"{directory}/floor.node"], check=True)
+
+
+def floor_step(step: str) -> str:
+    """Names the step of the floor that does the same as a step of Redis."""
+    return "floor " + step.removeprefix("redis ")
+
+
 def cpu_seconds(processes: list[Process]) -> float:
     """Reads the CPU clocks of other processes. Linux derives their ids from the process id."""
     return sum(time.clock_gettime(~process.pid << 3 | 2) for process in processes)
@@ -81,9 +104,10 @@ def run(caller: Process, step: str, servers: list[Process]) -> Figure:
 
 
 def measure(command: list[object], given: argparse.Namespace) -> dict[str, list[Figure]]:
-    """Starts Redis, two members and the caller. Returns the figures of all steps that the caller has."""
-    redis_port, *ports = free_ports(4)
-    seeds = [f"127.0.0.1:{port}" for port in ports]
+    """Starts Redis, the members of the ring and the floor, and the caller. Returns the figures of the caller's steps."""
+    redis_port, *ports = free_ports(6)
+    floor_ports = ports[3:]
+    seeds = [f"127.0.0.1:{port}" for port in ports[:3]]
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="ringkeep-bench-"))
         redis = running("redis-server", "--port", redis_port, "--bind", "127.0.0.1", "--save", "")
@@ -91,11 +115,21 @@ def measure(command: list[object], given: argparse.Namespace) -> dict[str, list[
         for seed in seeds[1:]:
             options = ["--path", f"{directory}/{seed[-5:]}", "--listen", seed, "--seeds", ",".join(seeds)]
             servers["ring"].append(stack.enter_context(running(given.program, "serve", *options)))
-        plan = {"directory": directory, "seeds": seeds, "redis_port": redis_port, "seconds": given.seconds}
+        build_floor(directory)
+        for member in 1, 2:
+            servers["floor"].append(stack.enter_context(running(f"{directory}/floor", member, directory, *floor_ports)))
+        plan = {
+            "directory": directory,
+            "seeds": seeds,
+            "redis_port": redis_port,
+            "floor_ports": floor_ports,
+            "seconds": given.seconds,
+        }
         caller = stack.enter_context(running(*command, json.dumps(plan), stderr=None))
         assert caller.stdout
         offered = json.loads(caller.stdout.readline())
-        figures: dict[str, list[Figure]] = {step: [] for row in ROWS for step in row[1:3] if step in offered}
+        steps = [step for _, ours, theirs, _, _ in ROWS for step in (ours, theirs, floor_step(theirs))]
+        figures: dict[str, list[Figure]] = {step: [] for step in steps if step in offered}
         for _ in range(1 + given.rounds):
             for step, taken in figures.items():
                 taken.append(run(caller, step, servers[step.split()[0]]))
@@ -103,22 +137,31 @@ def measure(command: list[object], given: argparse.Namespace) -> dict[str, list[
     return {step: taken[1:] for step, taken in figures.items()}
 
 
+def speed_ratios(ours: list[Figure], theirs: list[Figure]) -> list[float]:
+    return [other / own for (own, _), (other, _) in zip(ours, theirs, strict=True)]
+
+
 def report(language: str, figures: dict[str, list[Figure]]) -> list[str]:
     """Prints the details of one language. Returns its ratios, in bold if they are below their minimum."""
-    print(f"\n| {language} | speed | in single rounds | µs, ours : theirs | µs of CPU |\n|{'---|' * 5}")
+    print(f"\n| {language} | speed | in single rounds | µs, ours : theirs | µs of CPU | speed of the floor |\n|{'---|' * 6}")
     speeds = []
     for title, ours, theirs, minimum, _ in ROWS:
         if ours not in figures:
             speeds.append("–")
             continue
-        ratios = [other / own for (own, _), (other, _) in zip(figures[ours], figures[theirs], strict=True)]
+        ratios = speed_ratios(figures[ours], figures[theirs])
         ratio = statistics.median(ratios)
         speeds.append(f"{ratio:.2f}" if ratio >= minimum else f"**{ratio:.2f}**")
         clock, cpu = (
             " : ".join(f"{statistics.median(figure[column] for figure in figures[step]):.2f}" for step in (ours, theirs))
             for column in (0, 1)
         )
-        print(f"| {title} | {speeds[-1]} | {min(ratios):.2f} to {max(ratios):.2f} | {clock} | {cpu} |")
+        floor = "–"
+        # The floor has no leases, so it says nothing about local reads.
+        if floor_step(theirs) in figures and ours != "ring local_get":
+            floor_ratios = speed_ratios(figures[floor_step(theirs)], figures[theirs])
+            floor = f"{statistics.median(floor_ratios):.2f}"
+        print(f"| {title} | {speeds[-1]} | {min(ratios):.2f} to {max(ratios):.2f} | {clock} | {cpu} | {floor} |")
     return speeds
 
 

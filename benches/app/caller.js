@@ -3,6 +3,7 @@
 // and prints the calls and their seconds.
 
 const { spawn } = require('node:child_process')
+const { existsSync } = require('node:fs')
 const readline = require('node:readline')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { ClassicLevel } = require('classic-level')
@@ -119,6 +120,36 @@ async function redisSteps(redis) {
   }
 }
 
+async function floorSteps() {
+  const addon = `${plan.directory}/floor.node`
+  if (!existsSync(addon)) return {}
+  const floor = require(addon)
+  // The calls that wait for each member, oldest first.
+  const waiting = [[], [], []]
+  floor.open(plan.directory, ...plan.floor_ports, (member, count, values) => {
+    for (let at = 0; at < count; at++) {
+      const resolve = waiting[member].shift()
+      resolve(values?.subarray(at * VALUE.length, (at + 1) * VALUE.length))
+    }
+  })
+  // All calls of one turn share their frames.
+  let isFlushDue = false
+  const flush = () => {
+    isFlushDue = false
+    floor.flush()
+  }
+  const answerOf = (member) => {
+    if (!isFlushDue) process.nextTick(flush)
+    isFlushDue = true
+    return new Promise((resolve) => waiting[member].push(resolve))
+  }
+  const get = (key) => answerOf(floor.begin(key))
+  const put = (key) => answerOf(floor.begin(key, VALUE))
+  for (const key of KEYS) await put(key)
+  if (!VALUE.equals(await get(KEYS[0]))) throw new Error('the floor returns a wrong value')
+  return { 'floor get': get, 'floor put': put, 'floor get_many': (_, at) => Promise.all(hundred(at).map(get)) }
+}
+
 async function embeddedSteps() {
   const alone = await filled(await ringkeep.open(`${plan.directory}/alone`))
   const level = new ClassicLevel(`${plan.directory}/level`, { valueEncoding: 'buffer' })
@@ -146,11 +177,26 @@ async function repeat(step, first) {
   return [calls, (performance.now() - start) / 1000]
 }
 
+async function repeatConcurrently(step) {
+  const start = performance.now()
+  let calls = 0
+  const caller = async () => {
+    while (performance.now() - start < plan.seconds * 1000) await step(KEYS[calls++ % KEYS.length])
+  }
+  await Promise.all(Array.from({ length: 64 }, caller))
+  return [calls, (performance.now() - start) / 1000]
+}
+
+// Returns a round with 64 callers for each step.
+function concurrentRounds(steps) {
+  return Object.fromEntries(Object.entries(steps).map(([name, step]) => [`${name} x64`, () => repeatConcurrently(step)]))
+}
+
 async function main() {
   const db = await ringkeep.open(`${plan.directory}/member`, { listen: plan.seeds[0], seeds: plan.seeds })
   const redis = new Redis(plan.redis_port, '127.0.0.1')
-  const steps = { ...(await ringSteps(db)), ...(await redisSteps(redis)), ...(await embeddedSteps()) }
-  const whole = await rounds(db, redis)
+  const steps = { ...(await ringSteps(db)), ...(await redisSteps(redis)), ...(await floorSteps()), ...(await embeddedSteps()) }
+  const whole = { ...(await rounds(db, redis)), ...concurrentRounds(steps) }
   console.log(JSON.stringify(Object.keys({ ...steps, ...whole })))
   const done = {}
   for await (const name of readline.createInterface({ input: process.stdin })) {

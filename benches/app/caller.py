@@ -3,6 +3,7 @@
 Prints the names of its steps. Then it repeats each step that its input names, and prints the calls and their seconds.
 """
 
+import ctypes
 import json
 import statistics
 import subprocess
@@ -130,6 +131,31 @@ def redis_steps(client):
     }
 
 
+def floor_steps():
+    floor = ctypes.CDLL(f"{PLAN['directory']}/floor.so")
+    floor.floor_open(0, PLAN["directory"].encode(), *PLAN["floor_ports"])
+    size = len(VALUE)
+    out = ctypes.create_string_buffer(100 * size)
+    view = memoryview(out)
+
+    def put(key):
+        floor.floor_put(key, len(key), VALUE, size)
+
+    def get(key):
+        length = floor.floor_get(key, len(key), 1, out)
+        return view[:length].tobytes()
+
+    def get_many(key):
+        length = floor.floor_get(b"".join(HUNDREDS[key]), len(key), 100, out)
+        values = view[:length].tobytes()
+        return [values[at : at + size] for at in range(0, length, size)]
+
+    for key in KEYS:
+        put(key)
+    assert get_many(KEYS[0]) == [VALUE] * 100
+    return {"floor get": get, "floor put": put, "floor get_many": get_many}
+
+
 def embedded_steps():
     """All three have the same durability: the operating system has a write at once, the disk later."""
     alone = filled(ringkeep.open(f"{PLAN['directory']}/alone"))
@@ -164,7 +190,7 @@ def repeat(step, first):
 def main():
     db = ringkeep.open(f"{PLAN['directory']}/member", listen=PLAN["seeds"][0], seeds=PLAN["seeds"])
     client = redis.Redis(host="127.0.0.1", port=PLAN["redis_port"])
-    steps = ring_steps(db) | redis_steps(client) | embedded_steps()
+    steps = ring_steps(db) | redis_steps(client) | floor_steps() | embedded_steps()
     whole = rounds(db, client)
     done = dict.fromkeys(steps | whole, 0)
     print(json.dumps(list(done)), flush=True)
