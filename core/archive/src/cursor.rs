@@ -322,15 +322,17 @@ pub(crate) async fn fetch(
     let bytes = match requests.get_range(&name, range.clone()).await? {
         Some(bytes) if bytes.len() as u64 == range.end - range.start => bytes,
         Some(_) => return Err(damaged(&name, "it is truncated")),
-        None => {
-            return Err(Error::corrupt(format!(
-                "the object {name} of the archive is missing: put it back, or restore an earlier point. A running \
-                cluster uploads its data again"
-            )));
-        }
+        None => return Err(missing(&name)),
     };
     if let Some(spool) = spool {
         spool.write(segment.id, range.start, bytes.clone()).await;
     }
     Ok(bytes)
+}
+
+pub(crate) fn missing(name: &str) -> Error {
+    Error::corrupt(format!(
+        "the object {name} of the archive is missing: put it back, or restore an earlier point. A running \
+        cluster uploads its data again"
+    ))
 }

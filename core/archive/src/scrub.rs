@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join, try_join_all};
 use tokio::time::Instant;
 
-use crate::cursor::{Cursor, fetch};
+use crate::cursor::{Cursor, fetch, missing};
 use crate::history::PARALLEL;
 use crate::requests::is_passing;
 use crate::segment::{FRAME_BYTES, Segment, SegmentId};
@@ -25,6 +25,8 @@ const SAMPLE_ROUNDS: u64 = 12;
 const INHERITED_BYTES: u64 = 8 << 20;
 /// The last close looks for this many segments besides those that it reads.
 const SOUGHT_SEGMENTS: usize = 64;
+/// Nobody has read the last segment yet. So it shares the link with at most this many bytes of others.
+const BESIDE_LAST_BYTES: u64 = 128 << 10;
 /// A segment that cannot be read for this long counts as damaged.
 const UNREADABLE_TIME: Duration = Duration::from_secs(30);
 
@@ -251,14 +253,36 @@ impl Archive {
                 Ok(())
             };
             let reading = async {
-                // Nobody has read the last segment of either kind of bucket yet. So each has the link to itself.
-                let (last, earlier) = newest.split_at(newest.len().min(2));
-                for batch in last.chunks(1).chain(earlier.chunks(PARALLEL)) {
+                let (last, earlier) = newest.split_at(first_batch_len(&newest));
+                for batch in last.chunks(PARALLEL).chain(earlier.chunks(PARALLEL)) {
                     try_join_all(self.checks(&head, batch)?).await?;
                 }
                 Ok(())
             };
             try_join(seeking, reading).await.map(drop)
+        })
+    }
+
+    /// Reads just enough to tell whether the damage that an error names is still there.
+    ///
+    /// # Errors
+    /// Those of `scrub`.
+    pub fn recheck<'a>(&'a self, damage: &'a Error) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let head = self.known_head().ok_or_else(|| damage.clone())?;
+            let named = head
+                .segments()
+                .find(|segment| damage.message().contains(&segment.id.name()))
+                .copied();
+            match named {
+                Some(segment) if damage.message() == missing(&segment.id.name()).message() => {
+                    self.read_end(segment).await
+                }
+                Some(segment) => try_join_all(self.checks(&head, &[segment])?)
+                    .await
+                    .map(drop),
+                None => self.read_head().await.map(drop),
+            }
         })
     }
 
@@ -346,4 +370,16 @@ impl Archive {
         }
         Ok(checks)
     }
+}
+
+/// How many of the newest segments are read first: the last one, and small ones before it.
+fn first_batch_len(newest: &[Segment]) -> usize {
+    let mut bytes = 0;
+    for (index, segment) in newest.iter().enumerate().skip(1) {
+        bytes += segment.bytes;
+        if bytes > BESIDE_LAST_BYTES {
+            return index;
+        }
+    }
+    newest.len()
 }

@@ -264,7 +264,13 @@ async fn a_read_back_notices_a_missing_oldest_segment_behind_many_new_bytes() {
             .await;
     }
     fixture.archive.read_back().await.unwrap();
+    let content = fixture.objects.contents()[&oldest].clone();
     fixture.objects.remove(&oldest);
     let error = fixture.archive.read_back().await.unwrap_err();
     assert!(error.message().contains(&oldest), "{error}");
+    fixture.archive.recheck(&error).await.unwrap_err();
+    fixture.objects.overwrite(&oldest, content);
+    let before = fixture.archive.traffic().downloaded_bytes;
+    fixture.archive.recheck(&error).await.unwrap();
+    assert_eq!(fixture.archive.traffic().downloaded_bytes, before + 1);
 }

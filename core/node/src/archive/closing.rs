@@ -100,7 +100,13 @@ impl NodeCore {
         }
         let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
         if uploaded.is_ok() && writer.archive.known_head().is_some_and(is_last) {
-            defect = defect.or(merge_until(&writer, early).await.err());
+            // The next process merges what is left.
+            if let Ok(Err(error)) = early.limit(merge_small_runs(&writer)).await
+                && is_damage(&error)
+                && defect.is_none()
+            {
+                defect = outwait(&writer, error, deadline).await.err();
+            }
             if defect.is_none() && has_time_to_doubt {
                 defect = read_back(&writer, deadline).await.err();
             }
@@ -223,26 +229,17 @@ async fn remove_damage(writer: &HeadWriter, deadline: Deadline) -> Result<bool> 
     writer.change(&remove).await.map(|_| true)
 }
 
-/// Merges runs, and leaves the rest to the next process. Fails only for damage that no further attempt gets past.
-async fn merge_until(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
+/// Waits for the end of damage, because the server may have erred for a moment. Returns it if it stays.
+async fn outwait(writer: &HeadWriter, damage: Error, deadline: Deadline) -> Result<()> {
     let env = &writer.core.env;
-    let mut doubt = None;
-    let mut met = Ok(());
-    loop {
-        match deadline.limit(merge_small_runs(writer)).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) if is_damage(&error) => met = Err(error),
-            _ => return met,
+    let end = deadline.min(env.deadline(PATIENCE));
+    while !end.passed() {
+        env.sleep(READ_BACK_PAUSE.min(end.remaining())).await;
+        if matches!(end.limit(writer.archive.recheck(&damage)).await, Ok(Ok(()))) {
+            return Ok(());
         }
-        // The server may have erred for a moment.
-        if doubt
-            .get_or_insert_with(|| env.deadline(DOUBT_TIME))
-            .passed()
-        {
-            return met;
-        }
-        env.sleep(READ_BACK_PAUSE.min(deadline.remaining())).await;
     }
+    Err(damage)
 }
 
 /// Processes that live briefly would otherwise leave more runs with each start.
@@ -270,6 +267,12 @@ async fn read_back(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     loop {
         match next_look.limit(&mut check).await {
             Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) if is_damage(&error) => {
+                outwait(writer, error, end).await?;
+                check = archive.read_back();
+                next_look = end.min(env.deadline(first_wait));
+                continue;
+            }
             Ok(Err(error)) => {
                 failure = Some(error);
                 env.sleep(READ_BACK_PAUSE.min(end.remaining())).await;
