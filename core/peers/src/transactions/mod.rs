@@ -166,7 +166,7 @@ impl<'a> Sending<'a> {
         )
     }
 
-    async fn transact_one(&self, transaction: Transaction) -> Result<Transacted> {
+    async fn transact_one(&self, mut transaction: Transaction) -> Result<Transacted> {
         let partition = transaction.partition;
         if self.request.is_forwarded && transaction.again {
             // An owner has just failed the sender, and may fail this node, too.
@@ -176,7 +176,7 @@ impl<'a> Sending<'a> {
         if self.may_share(&transaction)
             && let Some(leader) = self.known_leader(partition, &self.owners(partition))
         {
-            match self.ask_in_turn(leader, &transaction).await {
+            match self.ask_in_turn(leader, &mut transaction).await {
                 Ok(Answer::Transacted(done)) if is_final(&done, leader) => {
                     self.request.free_id(transaction.id, &self.router.session);
                     return Ok(done);

@@ -142,6 +142,16 @@ impl Drop for InFlight {
 }
 
 impl QueuedCalls {
+    /// A canceled write must not replace what its caller has written since.
+    fn remove_canceled(&mut self) {
+        for index in (0..self.slots.len()).rev() {
+            if self.slots[index].is_closed() {
+                self.slots.remove(index);
+                self.transactions.remove(index);
+            }
+        }
+    }
+
     /// Adds a call, unless the batch is full.
     fn add(&mut self, transaction: &Transaction, topology: &Arc<Topology>) -> Option<Place> {
         if !self.size.try_add(&transaction.calls) {
@@ -162,7 +172,7 @@ impl Sending<'_> {
     pub(super) async fn ask_in_turn(
         &self,
         leader: NodeNumber,
-        transaction: &Transaction,
+        transaction: &mut Transaction,
     ) -> Result<Answer> {
         match self.enqueue(leader, transaction) {
             Place::Own(frame) => {
@@ -171,9 +181,17 @@ impl Sending<'_> {
                 // Boxed, so that the future of a queued call stays small.
                 Ok(Box::pin(asking).await?.swap_remove(0))
             }
-            Place::Queued(answer) => answer
-                .await
-                .unwrap_or_else(|_| Err(closed().maybe_applied_if(true))),
+            Place::Queued(answer) => match answer.await {
+                // The leader gives a batch only half of the time, so the call asks it again.
+                Ok(Ok(Answer::Failed(error)))
+                    if error.kind() == ErrorKind::Timeout && !self.is_late() =>
+                {
+                    transaction.again |= error.maybe_applied();
+                    Ok(Answer::NotLeader(leader))
+                }
+                Ok(answer) => answer,
+                Err(_) => Err(closed().maybe_applied_if(true)),
+            },
         }
     }
 
@@ -264,12 +282,17 @@ impl BatchTask {
         let frame = InFlight::begin(&self.queue, &mut self.queue.lock(), is_shared);
         let taken = open.calls.lock().take();
         drop(open);
+        let mut calls = taken.expect("only its task takes a batch");
+        calls.remove_canceled();
         let QueuedCalls {
             transactions,
             slots,
             topology,
             ..
-        } = taken.expect("only its task takes a batch");
+        } = calls;
+        if slots.is_empty() {
+            return;
+        }
         let has_several = slots.len() > 1;
         if has_several {
             self.request.reply_bytes_max = REPLY_BYTES_MAX;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use ringkeep::Bucket;
 use ringkeep_base::planted::Bug;
@@ -128,6 +129,18 @@ fn the_leader_writes_without_a_long_wait_whichever_follower_is_silent() {
             }
         });
     }
+}
+
+#[test]
+fn a_write_that_is_canceled_in_the_queue_is_not_sent() {
+    run(11, Durability::Interval, async |world, [_, sender, _]| {
+        let bucket = jobs(world, sender);
+        ringkeep_peers::cork();
+        assert!(bucket.put("k", "2").into_future().now_or_never().is_none());
+        ringkeep_peers::uncork();
+        world.env.sleep(SECOND).await;
+        assert_eq!(bucket.get("k").await.unwrap().unwrap(), "1");
+    });
 }
 
 #[test]
