@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ringkeep_base::Result;
-use ringkeep_base::env::{BoxFuture, Env};
+use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::Time;
 use ringkeep_causality::Payload;
+use ringkeep_wire::Handled;
 use ringkeep_wire::{
     Connection, Handler, Hello, Limits, Request, Response, TcpTransport, Transport, serve,
 };
@@ -98,12 +99,12 @@ impl Node {
 }
 
 impl Handler for Node {
-    fn handle(&self, _peer: &Arc<Connection>, request: Request) -> BoxFuture<'static, Response> {
+    fn handle(&self, _peer: &Arc<Connection>, request: Request) -> Handled {
         let now = Time(1);
         match request {
             Request::Write { key, change, .. } => {
                 let Payload::Value(value) = change else {
-                    return Box::pin(async { Response::Control(Bytes::new()) });
+                    return Handled::later(async { Response::Control(Bytes::new()) });
                 };
                 // Copies key and value, so that the map does not keep the read buffer alive.
                 let record = Bytes::copy_from_slice(&value);
@@ -116,7 +117,7 @@ impl Handler for Node {
                     captured: now,
                     record,
                 });
-                Box::pin(async move {
+                Handled::later(async move {
                     match answer.await {
                         Ok(_) => Response::Written {
                             dot: DOT,
@@ -136,7 +137,7 @@ impl Handler for Node {
                     key,
                     full: true,
                 });
-                Box::pin(async move {
+                Handled::later(async move {
                     match answer.await {
                         Ok(_) => Response::Record { record, now },
                         Err(_) => alone(),
@@ -148,14 +149,14 @@ impl Handler for Node {
                     Bytes::copy_from_slice(&key),
                     Bytes::copy_from_slice(&record),
                 );
-                Box::pin(std::future::ready(Response::Applied { winner: DOT, now }))
+                Handled::Now(Response::Applied { winner: DOT, now })
             }
             Request::Fetch { key, .. } => {
                 let record = self.map.lock().get(&key).cloned();
-                Box::pin(std::future::ready(Response::Record { record, now }))
+                Handled::Now(Response::Record { record, now })
             }
-            Request::Control(bytes) => Box::pin(std::future::ready(Response::Control(bytes))),
-            _ => Box::pin(std::future::ready(Response::Control(Bytes::new()))),
+            Request::Control(bytes) => Handled::Now(Response::Control(bytes)),
+            _ => Handled::Now(Response::Control(Bytes::new())),
         }
     }
 

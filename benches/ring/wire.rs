@@ -137,6 +137,7 @@ impl Workload {
                     key,
                     need: RequestedLevel::Default,
                     timeout_ms,
+                    reply_bytes_max: u32::MAX,
                 };
             }
             Operation::GetOne => {
@@ -145,6 +146,7 @@ impl Workload {
                     key,
                     need: RequestedLevel::Count(1),
                     timeout_ms,
+                    reply_bytes_max: u32::MAX,
                 };
             }
             Operation::StrongPut => Call::put(key, value, Expiry::Bucket),

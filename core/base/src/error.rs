@@ -170,13 +170,9 @@ pub enum Detail {
         /// Its value and version, or `None` if it has no value.
         found: Option<(Bytes, u64)>,
     },
-    /// `InvalidArgument`: the replies to a transaction exceed a message, or the limit that its sender has set.
+    /// `InvalidArgument`: the replies to a request exceed a message, or the limit that its sender has set.
     RepliesTooLarge,
-    /// `Overloaded`: the results exceed the room of their request. Only its port sees this, and runs it again.
-    NoRoom {
-        /// The room must have at least this many bytes. 0 if it has, but another member could not reserve as many.
-        needed: u32,
-    },
+
     /// `Locked`: the node has left its cluster, or was removed.
     FormerMember,
     /// `InvalidArgument`: the two nodes belong to different clusters.
@@ -318,13 +314,10 @@ impl Error {
         &self.0.detail
     }
 
-    /// The bytes of `Detail::NoRoom`. No layer below a port may swallow such an error, or repeat its request.
+    /// Whether it has `Detail::RepliesTooLarge`. A port may then run the request again, with a higher limit.
     #[must_use]
-    pub fn needed_room(&self) -> Option<usize> {
-        match self.0.detail {
-            Detail::NoRoom { needed } => Some(needed as usize),
-            _ => None,
-        }
+    pub fn exceeds_reply(&self) -> bool {
+        matches!(self.0.detail, Detail::RepliesTooLarge)
     }
 
     /// Whether a write may have been applied. False only if certainly nothing was stored.

@@ -4,10 +4,9 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod access_level;
-pub mod account;
 mod backoff;
-pub mod budget;
 pub mod buffer;
+pub mod capacity;
 mod collect;
 pub mod dates;
 pub mod env;
@@ -23,6 +22,7 @@ pub mod latch;
 pub mod pause_switch;
 #[cfg(feature = "planted")]
 pub mod planted;
+pub mod quota;
 pub mod refusals;
 pub mod reread;
 pub mod secrets;

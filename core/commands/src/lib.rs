@@ -32,7 +32,7 @@ pub use locks::{LOCK_MARK, PERMITS_MAX};
 pub use packed::{Inner, frees_space, pack, unpack};
 pub use queues::{Ending, check_delay};
 pub use reply::{
-    Done, NOT_AN_INTEGER, Outcome, REPLIES_TOO_LARGE, Replies, Reply, Stop, ValueError,
+    Done, NOT_AN_INTEGER, Outcome, Replies, Reply, Stop, ValueError, replies_too_large,
 };
 pub use strings::{get_string, put_string};
 pub use table::{Command, Keys, Rights, Spec, takes};

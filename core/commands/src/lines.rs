@@ -6,6 +6,7 @@
 //! again, and get their former places. So a fault here can delay a waiter, but never gives a lock or a job to two.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -15,8 +16,7 @@ use super::packed::{pack, unpack};
 use super::reply::{Done, Reply};
 use super::table::Command;
 use super::view::View;
-use ringkeep_base::account::Charge;
-use ringkeep_base::budget;
+use ringkeep_base::capacity::{Capacity, Share};
 use ringkeep_base::error::Result;
 
 /// How long a waiter keeps its place after a signal, in milliseconds. A dead process delays the others this long,
@@ -91,7 +91,7 @@ struct Place {
     topic: Bytes,
     ticket: Ticket,
     demand: Demand,
-    _charge: Option<Charge>,
+    _memory: Option<Share>,
 }
 
 #[derive(Debug)]
@@ -105,7 +105,7 @@ struct Session {
     confirmed: u64,
     end_ms: u64,
     poll: Option<Waker>,
-    _charge: Option<Charge>,
+    _memory: Option<Share>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -138,13 +138,8 @@ pub struct Lines {
     reservations: BTreeMap<Bytes, Reservation>,
     /// The writes that wait for a reservation.
     writers: Vec<Waker>,
-}
-
-fn charge(bytes: usize) -> Result<Option<Charge>> {
-    let Some(mut charge) = budget::charge_for_state() else {
-        return Ok(None);
-    };
-    charge.set(bytes).map(|()| Some(charge))
+    /// For the waiters of all shards.
+    memory: Option<Arc<Capacity>>,
 }
 
 impl Lines {
@@ -242,7 +237,7 @@ impl Lines {
                 at_right: false,
                 count: 1,
             },
-            _charge: charge(ENTRY_BYTES + topic.len())?,
+            _memory: self.take_memory(ENTRY_BYTES + topic.len())?,
         };
         let topic = place.topic.clone();
         let session = self.open(ticket.session)?;
@@ -252,12 +247,24 @@ impl Lines {
         Ok(Reply::Bulk(pack([ticket.arrival, incarnation])))
     }
 
+    /// Limits the number of waiters.
+    pub fn limit_to(&mut self, memory: &Arc<Capacity>) {
+        self.memory = Some(Arc::clone(memory));
+    }
+
+    fn take_memory(&self, bytes: usize) -> Result<Option<Share>> {
+        self.memory
+            .as_ref()
+            .map(|memory| memory.take(bytes))
+            .transpose()
+    }
+
     /// Returns the session with this id, and creates it if there is none.
     fn open(&mut self, id: u64) -> Result<&mut Session> {
         let end_ms = self.now_ms + SESSION_MS;
-        let mut session_charge = None;
+        let mut memory = None;
         if !self.sessions.contains_key(&id) {
-            session_charge = charge(ENTRY_BYTES)?;
+            memory = self.take_memory(ENTRY_BYTES)?;
             self.last_incarnation = self.last_incarnation.wrapping_add(1);
             self.set_timer(end_ms, Timer::Session(id));
         }
@@ -268,7 +275,7 @@ impl Lines {
             confirmed: 0,
             end_ms,
             poll: None,
-            _charge: session_charge,
+            _memory: memory,
         }))
     }
 

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use ringkeep_base::error::Detail;
 use smallvec::SmallVec;
 
 use super::view::FoundValue;
@@ -12,9 +13,12 @@ use ringkeep_base::ids::Time;
 /// The error for an argument that is no integer.
 pub const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
 
-/// The error for a transaction whose replies exceed the room in its answer.
-pub const REPLIES_TOO_LARGE: &str =
-    "the results of the transaction exceed limits.frame_bytes: read fewer keys at once";
+/// The error for replies that exceed a message, or the limit of their request.
+#[must_use]
+pub fn replies_too_large() -> Error {
+    let text = "the results of the transaction exceed limits.frame_bytes: read fewer keys at once";
+    Error::invalid(text).with_detail(Detail::RepliesTooLarge)
+}
 
 /// The replies to the commands of a transaction, in their order.
 pub type Replies = SmallVec<[Reply; 1]>;

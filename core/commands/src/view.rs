@@ -118,6 +118,14 @@ pub trait View {
         Ok(())
     }
 
+    /// Counts memory that the running command holds. Returns how much more it may hold.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if that is too much.
+    fn hold(&mut self, _bytes: usize) -> Result<usize> {
+        Ok(usize::MAX)
+    }
+
     /// Writes a value.
     ///
     /// # Errors

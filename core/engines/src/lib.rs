@@ -16,7 +16,7 @@ pub use quarantine::{
     has_pending_damage, knows_damage, lost_data_batch,
 };
 pub use rejections::Rejections;
-pub use sessions::Sessions;
+pub use sessions::{Sessions, Subscriber};
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use ringkeep_base::account::Charge;
-use ringkeep_base::budget::{self, ITEM_BYTES};
+use ringkeep_base::capacity::ITEM_BYTES;
+use ringkeep_base::capacity::{Capacity, Share};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Time};
@@ -38,8 +38,17 @@ const PAGE_MESSAGE_BYTES: usize = 256 << 10;
 /// How often a closing node looks whether its messages were fetched.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The account of a session's client, and the number that the client has chosen. No client can name another's.
-type SessionId = (Option<u64>, u64);
+/// The process of a store that follows topics.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Subscriber {
+    /// That of this node. No request of a port can name its sessions.
+    Own,
+    /// A client or another member.
+    Remote,
+}
+
+/// The subscriber of a session, and the random number that it has chosen.
+type SessionId = (Subscriber, u64);
 
 /// The sessions at this member.
 #[derive(Debug)]
@@ -47,6 +56,8 @@ pub struct Sessions {
     env: Env,
     /// Most bytes of the keys in a session, and of one message. A page with both fits into a frame.
     part_bytes_max: usize,
+    /// For the sessions of other processes.
+    memory: Arc<Capacity>,
     /// The number of followed keys and prefixes. Without any, writes take no lock.
     watched: AtomicUsize,
     has_published: AtomicBool,
@@ -81,7 +92,7 @@ struct Session {
     is_stalled: bool,
     news: Arc<Notify>,
     /// `None` for the node's own process.
-    charge: Option<Charge>,
+    charge: Option<Share>,
 }
 
 impl Sessions {
@@ -91,6 +102,7 @@ impl Sessions {
         Arc::new(Self {
             env: env.clone(),
             part_bytes_max: settings.limits.frame_bytes as usize / 4,
+            memory: Capacity::new("watches and subscriptions", settings.memory().feeds),
             watched: AtomicUsize::new(0),
             has_published: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
@@ -170,7 +182,6 @@ impl Sessions {
         let number = self.env.trace().0;
         let is_channel = true;
         followers.visit(is_channel, &message.channel, |id| {
-            budget::work(ITEM_BYTES);
             make_room(sessions, *id, message.byte_len());
             if let Some(session) = sessions.get_mut(id) {
                 session.push(number, &copy);
@@ -202,11 +213,13 @@ impl Sessions {
                 is_prefix: prefix.is_some(),
                 name: prefix.unwrap_or(channel).clone(),
             };
-            budget::work(ids.len() * ITEM_BYTES);
             if prefix.is_some() && !with_prefixes {
                 return;
             }
-            for id in ids.iter().filter(|(account, _)| account.is_some()) {
+            for id in ids
+                .iter()
+                .filter(|(subscriber, _)| *subscriber == Subscriber::Remote)
+            {
                 if let Some(session) = sessions.get(id)
                     && is_alive(session)
                     && let Some(listeners) = session.topics.get(&topic)
@@ -218,16 +231,16 @@ impl Sessions {
         count
     }
 
-    /// Opens a session for the running request's client.
+    /// Opens a session.
     ///
     /// # Errors
-    /// `InvalidArgument` if it exists, `Overloaded` if the client's account has no room.
-    pub fn open(self: &Arc<Self>, bucket: BucketId, session: u64) -> Result<()> {
-        let id = id_of(session);
-        let mut charge = budget::charge_for_state();
-        if let Some(charge) = &mut charge {
-            charge.set(SESSION_BYTES)?;
-        }
+    /// `InvalidArgument` if it exists, `Overloaded` if there is no memory.
+    pub fn open(self: &Arc<Self>, bucket: BucketId, id: SessionId) -> Result<()> {
+        let (subscriber, session) = id;
+        let charge = match subscriber {
+            Subscriber::Own => None,
+            Subscriber::Remote => Some(self.memory.take(SESSION_BYTES)?),
+        };
         let mut buckets = self.buckets.lock();
         let sessions = &mut buckets.entry(bucket).or_default().sessions;
         if sessions.contains_key(&id) {
@@ -292,15 +305,14 @@ impl Sessions {
     /// Sets the number of listeners of each topic; 0 removes it. Later pages repeat `revision`, unless it is 0.
     ///
     /// # Errors
-    /// `QuorumUnavailable` if the session has ended, `Overloaded` if the client's account has no room.
+    /// `QuorumUnavailable` if the session has ended, `Overloaded` if there is no memory.
     pub fn follow(
         &self,
         bucket: BucketId,
-        session: u64,
+        id: SessionId,
         revision: u64,
         topics: &[(Topic, u32)],
     ) -> Result<()> {
-        let id = id_of(session);
         let mut buckets = self.buckets.lock();
         let BucketSessions {
             followers,
@@ -310,7 +322,6 @@ impl Sessions {
         for (topic, listeners) in topics {
             let bytes = TOPIC_BYTES + topic.name.len();
             let watches_keys = !topic.is_channel;
-            budget::work(bytes);
             if *listeners > 0
                 && let Some(known) = session.topics.get_mut(topic)
             {
@@ -354,11 +365,10 @@ impl Sessions {
     pub async fn poll(
         &self,
         bucket: BucketId,
-        session: u64,
+        id: SessionId,
         wait: Duration,
         interrupt: impl Future<Output = ()>,
     ) -> Result<FeedPage> {
-        let id = id_of(session);
         let began = self.env.now();
         let news = self.with(bucket, id, |session| {
             session.polled = Some(began);
@@ -425,11 +435,10 @@ impl Session {
         SESSION_BYTES + self.topic_bytes + self.key_bytes + self.message_bytes
     }
 
-    /// Whether the account has room for more news. Most of it stays free, because the sessions of processes that
-    /// have died must not keep others of the same client from working.
+    /// Whether there is room for more news. A third of the memory stays free for new sessions and topics.
     fn has_room(&self, bytes: usize) -> bool {
-        let account = self.charge.as_ref().map(Charge::account);
-        account.is_none_or(|account| account.input_held() + bytes <= account.bytes_max() / 3)
+        let memory = self.charge.as_ref().map(Share::capacity);
+        memory.is_none_or(|memory| memory.held() + bytes <= memory.bytes_max() / 3 * 2)
     }
 
     /// Sets the charge to the present size.
@@ -527,27 +536,21 @@ impl Session {
     }
 }
 
-/// Makes room for a message in the account of a session. Those that are furthest behind give way, so that the
+/// Makes room for a message in a session. Those that are furthest behind give way, so that the
 /// sessions of closed or paused stores cost the others nothing.
 fn make_room(sessions: &mut BTreeMap<SessionId, Session>, id: SessionId, bytes: usize) {
     while sessions
         .get(&id)
         .is_some_and(|session| !session.is_stalled && !session.has_room(bytes))
     {
-        let (client, _) = id;
-        let same_client = sessions
-            .range_mut((client, 0)..=(client, u64::MAX))
-            .map(|(_, session)| session);
-        let behind = same_client.filter(|session| session.message_bytes > 0);
+        let behind = sessions
+            .values_mut()
+            .filter(|session| session.charge.is_some() && session.message_bytes > 0);
         let Some(session) = behind.max_by_key(|session| session.message_bytes) else {
             return;
         };
         session.stall();
     }
-}
-
-fn id_of(session: u64) -> SessionId {
-    (budget::client().map(|client| client.id), session)
 }
 
 fn ended() -> Error {

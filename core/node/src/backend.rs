@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringkeep_engines::Subscriber;
 
 use super::NodeCore;
 use super::administration::THIS_PROCESS;
@@ -153,7 +154,7 @@ impl Backend for NodeCore {
         request: FeedRequest,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<FeedPage>> {
-        Box::pin(async move { self.feed_anywhere(request, deadline).await })
+        Box::pin(async move { self.feed_anywhere(request, Subscriber::Own, deadline).await })
     }
 
     fn control(self: Arc<Self>) -> Arc<dyn Control> {

@@ -37,11 +37,11 @@ use health::{Health, Latencies, NodeClock, ProblemMonitor};
 use life::{Incarnation, Incarnations, SharedLife};
 use lifecycle::{Identity, Serving, Shutdown, ShutdownGate};
 use requests::Service;
-use ringkeep_base::account::Accounts;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
+use ringkeep_base::quota::Pool;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_engines::Rejections;
@@ -132,11 +132,11 @@ impl Node {
         &self.store
     }
 
-    /// The accounts of this node's clients, which all of its ports share.
+    /// The memory that all ports of this node share.
     #[doc(hidden)]
     #[must_use]
-    pub fn accounts(&self) -> &Arc<Accounts> {
-        &self.incarnations.host.accounts
+    pub fn pool(&self) -> &Arc<Pool> {
+        &self.incarnations.host.pool
     }
 
     fn core(&self) -> Arc<NodeCore> {
@@ -257,7 +257,7 @@ pub(crate) struct NodeCore {
 
     // Requests.
     checks: Arc<RequestChecks>,
-    accounts: Arc<Accounts>,
+    pool: Arc<Pool>,
     tokens: Option<Arc<Tokens>>,
 
     // Topology.

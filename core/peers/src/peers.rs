@@ -13,7 +13,6 @@ use tokio::sync::oneshot;
 use super::circuit::{Circuit, INITIAL_LATENCY};
 use super::own_cluster::{OwnCluster, in_cluster};
 use super::pool::{NoMember, Pool, closed};
-use ringkeep_base::budget::Budget;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
@@ -452,14 +451,13 @@ impl Peers {
             Some(node)
         };
         let cluster = self.cluster.check();
-        // A new connection calls back on another task.
-        let budget = Budget::current();
+
         self.pool.connect(&address, deadline, move |connected| {
             let connected =
                 connected.and_then(|connection| in_cluster(connection, cluster, meant.is_none()));
             match connected.and_then(|connection| checked(connection, meant)) {
                 Ok(connection) => {
-                    Budget::enter(budget, || connection.submit(&request, deadline, done));
+                    connection.submit(&request, deadline, done);
                 }
                 Err(error) => done(Err(error)),
             }

@@ -3,6 +3,7 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 use bytes::Bytes;
+use ringkeep_base::Settings;
 
 use super::router::unexpected;
 use ringkeep_base::env::Deadline;
@@ -69,6 +70,8 @@ pub struct ReadRequest {
     pub caller: Caller,
     /// Trace id, passed to every node that takes part.
     pub trace: TraceId,
+    /// The most bytes of the record.
+    pub reply_bytes_max: u32,
 }
 
 impl KeyRequest for ReadRequest {
@@ -96,6 +99,7 @@ impl KeyRequest for ReadRequest {
 
     fn message(&self, route: Route, timeout_ms: u32) -> Request {
         Request::Read {
+            reply_bytes_max: self.reply_bytes_max,
             route,
             key: self.key.clone(),
             need: self.need,
@@ -237,6 +241,8 @@ pub struct ScanRequest {
     pub caller: Caller,
     /// Trace id, passed to every node that takes part.
     pub trace: TraceId,
+    /// Set for a client of a port: the most bytes of a value that is too large for a list.
+    pub reply_bytes_max: Option<u32>,
 }
 
 /// One page of a scan.
@@ -260,4 +266,33 @@ pub struct ScannedPage {
     pub last: Bytes,
     /// The coordinator's clock.
     pub now: Time,
+}
+
+impl ReadRequest {
+    /// Checks the size of a record for the reply.
+    ///
+    /// # Errors
+    /// `InvalidArgument` with `Detail::RepliesTooLarge`.
+    pub fn check_reply(&self, bytes: usize) -> Result<()> {
+        if bytes > self.reply_bytes_max as usize {
+            return Err(ringkeep_commands::replies_too_large());
+        }
+        Ok(())
+    }
+}
+
+impl ScanRequest {
+    /// The size of each of several lists that make up a page.
+    #[must_use]
+    pub fn list_bytes(&self, settings: &Settings, lists: usize) -> u32 {
+        const LIST_BYTES_MIN: u64 = 64 << 10;
+        const LIST_BYTES_MAX: u32 = 4 << 20;
+        const CLIENT_PAGE_BYTES: u64 = 2 << 20;
+        let mut page = settings.memory().page;
+        if self.reply_bytes_max.is_some() {
+            page = page.min(CLIENT_PAGE_BYTES);
+        }
+        let list = (page / lists.max(1) as u64).max(LIST_BYTES_MIN);
+        u32::try_from(list).map_or(LIST_BYTES_MAX, |list| list.min(LIST_BYTES_MAX))
+    }
 }

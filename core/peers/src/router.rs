@@ -13,7 +13,6 @@ use super::session::Session;
 use super::source::{TopologySource, current};
 use super::transactions::Queues;
 use ringkeep_base::Backoff;
-use ringkeep_base::budget;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
@@ -249,7 +248,7 @@ impl Router {
         tokio::select! {
             biased;
             tried = &mut first => return tried,
-            () = self.env.sleep(self.peers.hedge(&[node])), if !budget::expects_large_result() => {}
+            () = self.env.sleep(self.peers.hedge(&[node])) => {}
         }
         let late = || {
             let error = Error::new(ErrorKind::Timeout, "no answer yet");
@@ -441,5 +440,5 @@ pub(super) fn unreachable_member(node: NodeNumber, error: &Error) -> Error {
 pub(super) fn goes_elsewhere(error: &Error) -> bool {
     use ErrorKind::{ClockSkew, Closed, Corruption, Io, StorageFull};
     let is_local = [Closed, ClockSkew, StorageFull, Io, Corruption].contains(&error.kind());
-    is_local || error.retryable() && error.needed_room().is_none()
+    is_local || error.retryable()
 }

@@ -78,7 +78,7 @@ fn scan_of(request: &ScanRequest, epoch: Epoch, deadline: Deadline) -> Request {
         end: request.end.clone(),
         prefix: request.prefix.clone(),
         items_max: request.items_max,
-        bytes_max: 4 << 20,
+        bytes_max: request.reply_bytes_max.unwrap_or(u32::MAX),
         need: request.need,
         timeout_ms: timeout_ms(deadline),
         values: true,

@@ -7,7 +7,7 @@ use super::collection::{Collection, delete};
 use super::context::Context;
 use super::page::{Reader, put_number};
 use super::{glob, members};
-use ringkeep_base::{budget, inner};
+use ringkeep_base::inner;
 use ringkeep_commands::collections::{Type, type_name};
 use ringkeep_commands::{Done, Expiry, Reply, Stop, put_string};
 
@@ -78,7 +78,10 @@ pub(crate) fn dump(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     put_number(&mut out, kind.map_or(0, |kind| kind as u64));
     match kind {
         Some(kind) => Collection::open(cx, args.at(0), kind)?.dump(cx, &mut out)?,
-        None => budget::take(found.value.len()).map(|()| out.extend_from_slice(&found.value))?,
+        None => cx
+            .view
+            .hold(found.value.len())
+            .map(|_| out.extend_from_slice(&found.value))?,
     }
     Ok(Reply::Bulk(out.into()))
 }

@@ -9,7 +9,6 @@ use super::collection::{Collection, OPEN_BYTES};
 use super::context::Context;
 use super::members;
 use super::tree::{ENTRY_WORK, Entry};
-use ringkeep_base::budget;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Reply, Stop};
@@ -102,7 +101,7 @@ pub(crate) fn spop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// The union, intersection or difference of sets, as the name of the command says. The last two may end once they
 /// have `enough` members.
 fn combine(cx: &mut Context<'_>, keys: &[Bytes], enough: usize) -> Result<Vec<Entry>, Stop> {
-    budget::take(keys.len() * OPEN_BYTES)?;
+    cx.view.hold(keys.len() * OPEN_BYTES)?;
     let mut sets = keys
         .iter()
         .map(|key| open(cx, key))

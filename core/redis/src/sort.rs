@@ -8,7 +8,7 @@ use super::context::Context;
 use super::float::{parse_float, sortable};
 use super::tree::ENTRY_WORK;
 use super::{hashes, members};
-use ringkeep_base::budget::{self, ITEM_BYTES};
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Keys, Reply, Stop, get_string};
 
@@ -96,7 +96,8 @@ fn look_up(cx: &mut Context<'_>, pattern: &Bytes, element: &Bytes) -> Result<Opt
         Err(Stop::Error(_)) => None,
         found => found?,
     };
-    budget::take(ITEM_BYTES + found.as_ref().map_or(0, Bytes::len))?;
+    cx.view
+        .hold(ITEM_BYTES + found.as_ref().map_or(0, Bytes::len))?;
     Ok(found)
 }
 

@@ -11,7 +11,6 @@ use super::collection::{Collection, OPEN_BYTES, SCORE_BYTES};
 use super::context::{Context, Turn};
 use super::float::{parse_float, score_of, sortable};
 use super::tree::ENTRY_WORK;
-use ringkeep_base::budget;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Demand, Done, Reply, Stop};
@@ -599,7 +598,7 @@ pub(crate) fn combine(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         .from(1)
         .split_at_checked(count)
         .ok_or_else(syntax_error)?;
-    budget::take(keys.len() * OPEN_BYTES)?;
+    cx.view.hold(keys.len() * OPEN_BYTES)?;
     let either = |key| match open(cx, key) {
         Err(Stop::Error(_)) => Collection::open(cx, key, Type::Set),
         opened => opened,

@@ -12,7 +12,6 @@ use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, ScanPage, 
 use super::key::Bounds;
 use super::memory_map::{Map, PendingWrite, size_of_all};
 use super::tree_key::TreeKey;
-use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
@@ -370,7 +369,6 @@ impl Engine for MemoryEngine {
         let value = state.current.get(&TreeKey::new(key)).cloned();
         let bytes = value.as_ref().map_or(0, Bytes::len);
         state.bytes_read += bytes as u64;
-        budget::work(bytes);
         Ok(value)
     }
 

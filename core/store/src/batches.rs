@@ -13,16 +13,12 @@ use super::slow::timed;
 use super::strong::{self, Executed};
 use super::version::Version;
 use crate::unarchived::{Timeline, changes_data};
-use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::PartitionId;
 use ringkeep_commands::{Call, Reply};
 use ringkeep_peers::{BATCH_CALLS_MAX, Caller, TransactRequest, rounds};
 use ringkeep_wire::strong::Transactions;
-
-/// Most bytes of the replies in a batch. Commands with larger ones run by themselves.
-const REPLY_BYTES_MAX: u32 = 1 << 20;
 
 /// A command that must run by itself, and the place for its result.
 struct SingleCall<'a> {
@@ -88,8 +84,16 @@ impl Bucket {
                     transactions.push(transaction);
                 }
             }
-            let sending = self.send(resolved, transactions, many);
-            let outcomes = budget::share(round.indexes.len(), calls.len(), sending).await;
+            let reply_bytes_max = match self.reply_limit() {
+                Some(all) if all < u32::MAX => {
+                    u32::try_from(u64::from(all) * round.indexes.len() as u64 / calls.len() as u64)
+                        .unwrap_or(all)
+                }
+                _ => u32::MAX,
+            };
+            let outcomes = self
+                .send(resolved, transactions, many, reply_bytes_max)
+                .await;
             for ((partition, indexes), outcome) in sent.into_iter().zip(outcomes) {
                 match outcome {
                     Ok(Executed { version, replies }) => {
@@ -121,6 +125,7 @@ impl Bucket {
         resolved: &Resolved,
         transactions: Transactions,
         many: Many,
+        reply_bytes_max: u32,
     ) -> Vec<Result<Executed>> {
         let count = transactions.len();
         let trace = self.env().trace();
@@ -138,7 +143,7 @@ impl Bucket {
             let request = TransactRequest {
                 caller,
                 stale,
-                reply_bytes_max: REPLY_BYTES_MAX,
+                reply_bytes_max,
                 has_independent_calls: true,
                 ..new
             };

@@ -1,5 +1,6 @@
 //! Bucket handles. Each operation takes the settings of the bucket from the current topology.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -28,6 +29,8 @@ pub struct Bucket {
     name: Arc<Name>,
     /// Whether operations fail if the bucket is strong.
     with_siblings: bool,
+    /// Set for a client of a port.
+    reply_bytes_max: Option<NonZeroU32>,
 }
 
 /// The name of a bucket, and the id that it had last time. A bucket that is created again gets another one.
@@ -46,6 +49,7 @@ impl Bucket {
                 last_id: AtomicU32::new(0),
             }),
             with_siblings: false,
+            reply_bytes_max: None,
         }
     }
 
@@ -57,6 +61,19 @@ impl Bucket {
             with_siblings: true,
             ..self
         }
+    }
+
+    /// Lets operations with larger replies fail with `Detail::RepliesTooLarge`. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    pub fn limit_replies(&mut self, bytes: u32) {
+        self.reply_bytes_max = NonZeroU32::new(bytes.max(1));
+    }
+
+    /// The limit of `limit_replies`. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reply_limit(&self) -> Option<u32> {
+        self.reply_bytes_max.map(NonZeroU32::get)
     }
 
     /// Returns the bucket's name.

@@ -11,7 +11,6 @@ use super::backend::Backend;
 use super::bucket::Bucket;
 use super::driver::Effect;
 use super::handle::{Store, StoreInner};
-use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -30,8 +29,6 @@ const STREAM_WAIT_MS: u32 = 10_000;
 const LEADERS_WAIT: Duration = Duration::from_secs(2);
 /// Number of partitions that are asked for their leader concurrently.
 const LEADERS_CONCURRENCY: usize = 256;
-/// The memory of the request for one leader, which must fit into the room of a client of the status page.
-const LEADER_BYTES: usize = 8 << 10;
 
 impl Bucket {
     /// Returns the owners of each partition, as node ids in preference order.
@@ -79,7 +76,7 @@ impl Bucket {
         if resolved.kind != Kind::Strong || !topology.sealed {
             return Ok(vec![None; topology.partitions as usize]);
         }
-        budget::take(topology.partitions as usize * LEADER_BYTES)?;
+
         for partition in topology.partition_ids() {
             // A transaction without commands only finds the leader.
             let shard = ShardId {
@@ -94,11 +91,7 @@ impl Bucket {
                 request,
                 Backend::transact,
             );
-            asked.push(async move {
-                budget::turn().await;
-                budget::work(budget::ELECTION_WORK);
-                (partition, answer.await.and_then(TransactResults::only))
-            });
+            asked.push(async move { (partition, answer.await.and_then(TransactResults::only)) });
         }
         let answers: Vec<_> = stream::iter(asked)
             .buffer_unordered(LEADERS_CONCURRENCY)

@@ -328,6 +328,7 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
     let trace = bucket.env().trace();
     let (level, need) = resolved.read_level(options, bucket.store.defaults.consistency)?;
     let request = ReadRequest {
+        reply_bytes_max: bucket.reply_limit().unwrap_or(u32::MAX),
         bucket: resolved.id,
         key: key.clone(),
         level,

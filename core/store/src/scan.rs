@@ -14,7 +14,6 @@ use super::entry::Entry;
 use super::options::{ScanOptions, TimeLimit};
 use super::slow::timed;
 use super::strong;
-use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -224,8 +223,7 @@ impl Scan {
             let request =
                 self.request(&resolved, deadline, caller(self.options.read.event_loop))?;
             let fetching = fetch(&self.bucket, &resolved, request, self.with_collections);
-            // The earlier page is used up, so this one gets the whole room.
-            let page = budget::share(1, 1, fetching).await?;
+            let page = fetching.await?;
             self.take(page);
             Ok(())
         })
@@ -244,6 +242,7 @@ impl Scan {
         // After deleted or expired keys, `limit` does not shorten the page, as many may follow.
         let sparse = self.page.as_ref().is_some_and(|page| page.sparse);
         Ok(ScanRequest {
+            reply_bytes_max: self.bucket.reply_limit(),
             bucket: resolved.id,
             after: self.after.clone(),
             inclusive: self.inclusive,
@@ -309,7 +308,7 @@ impl Scan {
         if !self.done
             && self.page_items >= AHEAD_ITEMS
             && self.left() > 0
-            && budget::client().is_none()
+            && self.bucket.reply_limit().is_none()
         {
             // If this fails, so does the next fetch, which returns the error.
             let _failed = self.fetch_ahead();

@@ -145,8 +145,9 @@ pub(super) fn numbers<const N: usize>(reply: &Reply) -> Result<[u64; N]> {
 pub(super) fn transact<'a>(
     bucket: &'a Bucket,
     resolved: &Resolved,
-    request: TransactRequest,
+    mut request: TransactRequest,
 ) -> impl Future<Output = Result<Executed>> + use<'a> {
+    request.reply_bytes_max = bucket.reply_limit().unwrap_or(u32::MAX);
     let calls = request
         .transactions
         .first()
@@ -390,6 +391,9 @@ impl Bucket {
         key: &[u8],
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
+        if self.reply_limit().is_some() {
+            return None;
+        }
         self.check_key(key).ok()?;
         self.store
             .driver

@@ -525,6 +525,7 @@ impl Elections {
             self.local_reads.holders(shard.id, state, topology, now),
             now,
         );
+        leading.lines.limit_to(&self.replicas.waiters);
         leading.full = !has_space(self.deps.engine());
         state.leading = Some(leading);
         state.is_current = true;

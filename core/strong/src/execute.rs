@@ -8,8 +8,7 @@ use smallvec::SmallVec;
 
 use super::backlog::RECORD_BYTES;
 use super::record::{Expiry, ExpiryPolicy, Record};
-use ringkeep_base::budget;
-use ringkeep_base::error::{Detail, Error, Result};
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
 use ringkeep_commands::collections::{Pages, anchor_value};
@@ -22,7 +21,7 @@ use ringkeep_storage::key::after;
 /// Most bytes of values that one transaction may read or write. It cannot yield, because it holds the lock
 /// of its shard. Enough to check and replace two values of the largest size.
 const WORK_BYTES_MAX: usize = 33 << 20;
-/// The same in a colocated bucket, unless the client may only read. Each command on a collection needs some pages.
+/// The same in a colocated bucket. Each command on a collection needs some pages.
 const COLOCATED_WORK_BYTES_MAX: usize = 256 << 20;
 /// The work of one lookup in the engine, in bytes.
 const LOOKUP_BYTES: usize = 2 << 10;
@@ -113,28 +112,29 @@ struct ShardView<'a> {
     /// Bytes of values that were read or written.
     worked: usize,
     work_max: usize,
+    /// The memory of the running command.
+    held: usize,
+    held_max: usize,
 }
 
-/// Runs commands. `read` returns the stored record of a key. `room` is the number of bytes that replies may still
-/// have. Returns the outcome and the changes. A refused transaction only deletes expired values, on which its failed
+/// Runs commands. `read` returns the stored record of a key. Returns
+/// the outcome and the changes. A refused transaction only deletes expired values, on which its failed
 /// check may depend.
 ///
 /// # Errors
-/// `InvalidArgument` if the transaction or its replies are too large, `Overloaded` if the request has no
-/// room for them, and the errors of `read`. Nothing is changed then.
+/// `InvalidArgument` if the transaction or its replies are too large, and
+/// the errors of `read`. Nothing is changed then.
 pub(crate) fn execute_at<'a>(
     leader: Option<LeaderParts<'a>>,
     calls: &[Call],
     policy: &'a dyn Fn() -> ExpiryPolicy,
     rules: Rules,
-    room: &mut usize,
+    room: &mut Allowance,
     read: &'a mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
 ) -> Result<(Outcome, WriteSet)> {
     let writes = WriteSet::default();
     let expired = WriteSet::default();
-    let is_reader = || budget::client().is_some_and(|client| !client.writes);
-    let is_large = rules.colocated && (calls.iter().any(Call::writes) || !is_reader());
-    let work_max = if is_large {
+    let work_max = if rules.colocated {
         COLOCATED_WORK_BYTES_MAX
     } else {
         WORK_BYTES_MAX
@@ -148,8 +148,11 @@ pub(crate) fn execute_at<'a>(
         expired,
         worked: 0,
         work_max,
+        held: 0,
+        held_max: room.command_bytes,
     };
-    let outcome = commands::execute(calls, &mut view, |reply| reserve(room, reply));
+    let outcome = commands::execute(calls, &mut view, |reply| room.reserve(reply));
+    room.worked += view.worked;
     if let Ok(Outcome::Refused { found: None, .. }) = outcome {
         // A cache deletes with `if_present` to learn whether there was a value.
         for call in calls
@@ -159,7 +162,6 @@ pub(crate) fn execute_at<'a>(
             view.invalidate(call.key())?;
         }
     }
-    budget::work(view.worked);
     let outcome = outcome?;
     let mut writes = view.writes;
     if matches!(outcome, Outcome::Refused { .. }) {
@@ -179,29 +181,42 @@ pub(crate) fn execute(
     calls: &[Call],
     policy: &dyn Fn() -> ExpiryPolicy,
     rules: Rules,
-    room: &mut usize,
+    room: &mut Allowance,
     read: &mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
 ) -> Result<(Outcome, WriteSet)> {
     execute_at(None, calls, policy, rules, room, read)
 }
 
-/// Takes the size of a reply from the room that is left in the answer, and from that of the request. Many
-/// commands may return the same large value.
-pub(crate) fn reserve(room: &mut usize, reply: &Reply) -> Result<()> {
-    let bytes = reply.byte_len() - size_of::<Reply>();
-    if bytes == 0 {
-        return Ok(());
-    }
-    if bytes > *room {
-        *room = 0;
-        return Err(too_many_replies());
-    }
-    *room -= bytes;
-    budget::take(bytes)
+/// What the remaining transactions of a request may use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    /// The bytes of their replies.
+    pub(crate) reply_bytes: usize,
+    /// The memory of each command.
+    pub(crate) command_bytes: usize,
+    /// The bytes that the earlier ones have read and written.
+    pub(crate) worked: usize,
 }
 
-pub(crate) fn too_many_replies() -> Error {
-    Error::invalid(commands::REPLIES_TOO_LARGE).with_detail(Detail::RepliesTooLarge)
+impl Allowance {
+    pub(crate) fn new(reply_bytes: usize) -> Self {
+        Self {
+            reply_bytes,
+            command_bytes: usize::MAX,
+            worked: 0,
+        }
+    }
+
+    /// Takes the size of a reply. Many commands may return the same large value.
+    pub(crate) fn reserve(&mut self, reply: &Reply) -> Result<()> {
+        let bytes = reply.byte_len() - size_of::<Reply>();
+        if bytes > self.reply_bytes {
+            self.reply_bytes = 0;
+            return Err(commands::replies_too_large());
+        }
+        self.reply_bytes -= bytes;
+        Ok(())
+    }
 }
 
 impl ShardView<'_> {
@@ -366,7 +381,15 @@ impl View for ShardView<'_> {
         let &LeaderParts {
             extension, rules, ..
         } = self.leader.as_ref().ok_or_else(needs_leader)?;
+        self.held = 0;
         extension.run(self, call, rules)
+    }
+
+    fn hold(&mut self, bytes: usize) -> Result<usize> {
+        self.held = self.held.saturating_add(bytes);
+        self.held_max
+            .checked_sub(self.held)
+            .ok_or_else(commands::replies_too_large)
     }
 
     fn work(&mut self, bytes: usize) -> Result<()> {
@@ -511,9 +534,13 @@ mod tests {
     }
 
     fn run(rules: Rules, calls: &[Call]) -> Result<(Outcome, WriteSet)> {
-        execute(calls, &|| POLICY, rules, &mut 1_000, &mut |name| {
-            Ok(stored(name))
-        })
+        execute(
+            calls,
+            &|| POLICY,
+            rules,
+            &mut Allowance::new(1_000),
+            &mut |name| Ok(stored(name)),
+        )
     }
 
     /// The replies, and the changes as `key=value` or `key`.
@@ -677,9 +704,15 @@ mod tests {
                 reads += 1;
                 Ok(Some(large.clone()))
             };
-            let error = execute(&vec![call; 1_024], &|| POLICY, rules, &mut 0, &mut read)
-                .map(drop)
-                .unwrap_err();
+            let error = execute(
+                &vec![call; 1_024],
+                &|| POLICY,
+                rules,
+                &mut Allowance::new(0),
+                &mut read,
+            )
+            .map(drop)
+            .unwrap_err();
             assert!(
                 error.message().contains("split it") && reads < 10,
                 "{reads} reads: {error}"

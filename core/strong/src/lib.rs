@@ -188,6 +188,7 @@ struct Limits {
     key_bytes_max: usize,
     value_bytes_max: usize,
     script_bytes_max: usize,
+    command_bytes_max: usize,
     /// Most bytes that the results of a transaction may have: they are sent in one message.
     results_bytes_max: usize,
     /// Most bytes of one update that is not a single record.
@@ -202,6 +203,7 @@ impl Limits {
             key_bytes_max: settings.limits.key_bytes as usize,
             value_bytes_max: settings.limits.value_bytes as usize,
             script_bytes_max: usize::try_from(settings.memory().script).unwrap_or(usize::MAX),
+            command_bytes_max: usize::try_from(settings.memory().command).unwrap_or(usize::MAX),
             results_bytes_max: settings.limits.frame_bytes as usize,
             update_bytes_max: (settings.limits.frame_bytes as usize / 2)
                 .min(UPDATE_PARTS_MAX * backlog::RECORD_BYTES),

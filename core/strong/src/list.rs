@@ -11,7 +11,6 @@ use super::keys;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::Shard;
 use super::transact::Leader;
-use ringkeep_base::budget::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
@@ -33,9 +32,6 @@ const COLLECTED_MAX: u64 = 512;
 
 /// Number of keys that are read before other tasks get a turn, in about a millisecond.
 const PIECE_ITEMS: usize = 1_024;
-
-/// The work of one search in the engine. Even if it finds nothing, it may read a block of each run.
-const SEEK_WORK: usize = 256 << 10;
 
 /// The read position in one shard.
 struct Cursor {
@@ -61,12 +57,7 @@ impl Leader {
     /// storage engine.
     pub async fn list(self: &Arc<Self>, listing: &Listing, deadline: Deadline) -> Result<Listed> {
         let mut cursors = self.cursors(listing)?;
-        budget::take(
-            cursors
-                .iter()
-                .map(|one| CURSOR_BYTES + one.next.as_ref().map_or(0, Bytes::len) + one.end.len())
-                .sum(),
-        )?;
+
         let mut page = Listed {
             partitions: Vec::new(),
             unused: self.unused(listing)?,
@@ -104,7 +95,7 @@ impl Leader {
             let Some(key) = keys.replace_first(following) else {
                 continue;
             };
-            let is_large = record.is_none();
+
             let record = match record {
                 None => {
                     cursor
@@ -129,9 +120,7 @@ impl Leader {
                     }
                 }
                 // The version 0 tells the coordinator to read the value by itself.
-                Some(record)
-                    if budget::is_left_out(record.value.len(), listing.bytes_max as usize) =>
-                {
+                Some(record) if record.value.len() > listing.bytes_max as usize => {
                     let left_out = FoundValue {
                         version: Time(0),
                         expires: None,
@@ -142,7 +131,6 @@ impl Leader {
                     break;
                 }
                 Some(record) => {
-                    budget::take(if is_large { record.value.len() } else { 0 })?;
                     bytes += key.len() + record.value.len();
                     page.items.push((key, record.into_found()));
                 }
@@ -283,11 +271,9 @@ impl Leader {
                 Some((key, _)) if page.more => Some(after(key)),
                 _ => None,
             };
-            budget::work(SEEK_WORK);
             cursor.taken += page.items.len();
             cursor.ready.reserve(page.items.len());
             for (key, bytes) in page.items.into_iter().rev() {
-                budget::take(ITEM_BYTES + key.len() + bytes.as_ref().map_or(0, Bytes::len))?;
                 cursor.ready.push((
                     keys::user_key(key),
                     bytes.as_ref().map(Record::decode).transpose()?,
@@ -383,14 +369,13 @@ impl Leader {
     }
 }
 
-/// Lets other tasks run after every `PIECE_ITEMS` keys, and when the client's turn is over.
+/// Lets other tasks run after every `PIECE_ITEMS` keys.
 async fn pause(read: &mut usize, keys: usize) {
     *read += keys;
     if *read >= PIECE_ITEMS {
         *read = 0;
         tokio::task::yield_now().await;
     }
-    budget::turn().await;
 }
 
 fn deposed() -> Error {

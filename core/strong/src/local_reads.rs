@@ -19,6 +19,7 @@ use super::record::Record;
 use super::replicas::LocalReplicas;
 use super::shard::{Shard, State};
 use super::{Limits, StrongDeps};
+use crate::execute::Allowance;
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
@@ -139,7 +140,7 @@ impl LocalReads {
         id: ShardId,
         calls: &[Call],
         rules: Rules,
-        room: &mut usize,
+        room: &mut Allowance,
     ) -> Option<Outcome> {
         let needs_leader =
             |call: &Call| matches!(call.command, Command::Snapshot | Command::GetLatest);

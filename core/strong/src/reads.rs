@@ -7,6 +7,7 @@ use super::keys;
 use super::local_reads::LocalReads;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::State;
+use crate::execute::Allowance;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Epoch;
 use ringkeep_commands::{Call, Command, FoundValue, Outcome};
@@ -76,7 +77,7 @@ impl LocalReads {
         id: ShardId,
         calls: &[Call],
         rules: Rules,
-        room: &mut usize,
+        room: &mut Allowance,
     ) -> Result<Option<Outcome>> {
         if calls.iter().any(|call| call.command != Command::Get) {
             return Err(Error::invalid("only reads can be answered by any replica"));

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use ringkeep_base::capacity::Capacity;
 use rustc_hash::FxBuildHasher;
 
 use super::cache::Caches;
@@ -41,6 +42,8 @@ pub struct LocalReplicas {
     pub(crate) outcomes: Arc<Outcomes>,
     /// The use of the buckets that evict.
     pub caches: Caches,
+    /// The memory for the waiters of all shards.
+    pub(crate) waiters: Arc<Capacity>,
     /// The memory for the backlogs of all replicas.
     backlog_bytes: usize,
     /// The memory for the unarchived keys of all replicas.
@@ -83,13 +86,14 @@ impl LocalReplicas {
         let deps = Arc::new(deps);
         let replicas = Self {
             caches: Caches::new(&deps, size(memory.recency)),
+            waiters: Capacity::new("waiters", memory.waiters),
             backlog_bytes: size(memory.backlogs),
             list_memory: ListMemory::new(size(memory.unarchived)),
             has_archive: AtomicBool::new(settings.archive.is_some()),
             archives_caches: settings.archive_caches,
             unloaded_positions: Mutex::default(),
             limits: Limits::of(settings),
-            outcomes: Outcomes::new(size(memory.outcomes), size(memory.writer / 4)),
+            outcomes: Outcomes::new(size(memory.outcomes), size(memory.connection / 4)),
             timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
             deps,
             shards: RwLock::default(),

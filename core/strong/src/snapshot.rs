@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::StrongDeps;
-use super::execute::reserve;
+use crate::execute::Allowance;
+
 use super::keys::{self, HardState};
 use super::record::Record;
 use super::shard::{State, load_backlog, load_sections};
-use ringkeep_base::budget;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
@@ -209,8 +209,6 @@ impl Snapshots {
     ) -> Result<Option<Reading>> {
         let SnapshotRequest { cursor, since } = request;
         if cursor == Time(0) {
-            // The size of the page does not show the work of copying the memtables.
-            budget::work(2 * PAGE_BYTES);
             return Ok(Some(Reading {
                 shard,
                 cursor,
@@ -230,12 +228,12 @@ impl Snapshots {
     pub(crate) fn read(
         &self,
         mut reading: Reading,
-        room: &mut usize,
+        room: &mut Allowance,
         env: &Env,
     ) -> Result<Outcome> {
         let page = match reading.unsent.take() {
             Some(page) => page,
-            None => budget::read_disk(|| reading.snapshot.next_page())?,
+            None => reading.snapshot.next_page()?,
         };
         // Each page has a new cursor, so that a repeated request cannot skip a page. It is never 0, which opens
         // a snapshot.
@@ -245,7 +243,7 @@ impl Snapshots {
             expires: None,
             value: page.encode(),
         });
-        if let Err(error) = reserve(room, &reply) {
+        if let Err(error) = room.reserve(&reply) {
             // The request is repeated with more room.
             if reading.cursor != Time(0) {
                 reading.unsent = Some(page);

@@ -17,7 +17,8 @@ use tokio::time::Instant;
 
 use super::append::{Appender, Unstored};
 use super::elect::Elections;
-use super::execute::too_many_replies;
+use crate::execute::Allowance;
+
 use super::leading::Leading;
 use super::local_reads::LocalReads;
 use super::replicas::LocalReplicas;
@@ -28,7 +29,6 @@ use super::waiters;
 use super::{Limits, StrongDeps};
 use crate::confirm::Confirmations;
 use crate::transact::dispatch::Executed;
-use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
@@ -51,6 +51,8 @@ mod settle;
 const TRANSACTION_FRAMING_BYTES: usize = 256;
 /// The same for each command.
 const CALL_FRAMING_BYTES: usize = 24;
+/// Other tasks get a turn after the transactions of a request have read and written this many bytes.
+const TURN_BYTES: usize = 4 << 20;
 
 /// The shards in which a node runs the transactions of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,8 +74,7 @@ struct Run<'a> {
     reading: Option<Reading>,
     /// Whether it has waited long enough for keys that updates have reserved.
     ignores_reservations: bool,
-    /// The bytes that further replies may have.
-    room: usize,
+    room: Allowance,
     waiting: SmallVec<[Waiting; 1]>,
     confirmations: Confirmations,
     unstored: Unstored<'a>,
@@ -189,8 +190,9 @@ impl Leader {
         let mut answers = Answers::with_capacity(request.transactions.len());
         let mut later = Vec::new();
         for (index, transaction) in request.transactions.iter().enumerate() {
-            if index > 0 && budget::is_turn_over() {
-                budget::turn().await;
+            if run.room.worked > TURN_BYTES {
+                tokio::task::yield_now().await;
+                run.room.worked = 0;
                 run.reading = None;
             }
             let started = match self.admit(&mut run, transaction) {
@@ -217,7 +219,14 @@ impl Leader {
             Box::pin(self.settle(&mut run, &mut answers, deadline)).await;
         }
         if !later.is_empty() {
-            Box::pin(self.elect_for(request, &later, run.room, &mut answers, deadline)).await;
+            Box::pin(self.elect_for(
+                request,
+                &later,
+                run.room.reply_bytes,
+                &mut answers,
+                deadline,
+            ))
+            .await;
         }
         if bucket.max_bytes.is_some() {
             for (transaction, answer) in request.transactions.iter().zip(&answers) {
@@ -278,8 +287,6 @@ impl Leader {
                 .deadline(Duration::from_millis(RESERVATION_MS_MAX).min(deadline.remaining() / 2));
             let disk_patience = self.deps.env.deadline(deadline.remaining() / 2);
             loop {
-                // All transactions that have waited for one election go on together.
-                budget::turn().await;
                 let topology = current(self.deps.source.as_ref())?;
                 let bucket = topology
                     .buckets
@@ -318,7 +325,6 @@ impl Leader {
                     }
                     Started::Full(_) => self.replicas.caches.wait_for_disk(disk_patience).await,
                     Started::Follows => {
-                        budget::work(budget::ELECTION_WORK);
                         let shard = self.replicas.shard(ShardId {
                             partition: transaction.partition,
                             bucket: bucket.id,
@@ -366,6 +372,13 @@ impl Leader {
             .results_bytes_max
             .saturating_sub(framing)
             .min(request.reply_bytes_max as usize);
+        let room = Allowance {
+            command_bytes: self
+                .limits
+                .command_bytes_max
+                .min(request.reply_bytes_max as usize),
+            ..Allowance::new(room)
+        };
         let arrived = self.deps.env.now();
         let unstored = Unstored::new(&self.appender);
         Run {
@@ -413,8 +426,8 @@ impl Leader {
             topology.check_loaded(*partition, bucket.id)?;
         }
         // After replies that were too large, nothing more is read in vain.
-        if run.room == 0 && calls.iter().any(ringkeep_commands::Call::reads) {
-            return Err(too_many_replies());
+        if run.room.reply_bytes == 0 && calls.iter().any(ringkeep_commands::Call::reads) {
+            return Err(ringkeep_commands::replies_too_large());
         }
         let shard = ShardId {
             partition: *partition,

@@ -19,7 +19,6 @@ use super::hello::{Hello, Role, VERSION_NONE};
 use super::lateness::{self, Arrivals};
 use super::limits::Limits;
 use super::message::EMPTY;
-use super::origin;
 pub use super::pending::Done;
 use super::pending::{Inserted, Pending};
 use super::request::Request;
@@ -30,11 +29,10 @@ use super::transport::{Duplex, FrameReceiver, FrameSender, Transport};
 use answering::Answers;
 use charging::{Admitted, NoRoom, REFUSAL};
 use ringkeep_base::Backoff;
-use ringkeep_base::account::Account;
-use ringkeep_base::budget::Budget;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
+use ringkeep_base::quota::Quota;
 use ringkeep_base::sync::Mutex;
 
 mod answering;
@@ -62,8 +60,8 @@ pub struct Connection {
     theirs: Hello,
     /// The rights at the handshake. Those of a token may have changed since.
     grant: Option<Grant>,
-    /// The account of the peer, if it has opened the connection.
-    account: Option<Arc<Account>>,
+    /// The quota of the peer, if it has opened the connection.
+    quota: Option<Arc<Quota>>,
     sender: Arc<dyn FrameSender>,
     handler: Option<Arc<dyn Handler>>,
     pending: Mutex<Pending>,
@@ -145,7 +143,7 @@ impl Connection {
         theirs: Hello,
         version: u8,
         handler: Option<Arc<dyn Handler>>,
-        account: Option<Arc<Account>>,
+        quota: Option<Arc<Quota>>,
         limits: Limits,
     ) -> Arc<Self> {
         let connection = Arc::new(Self {
@@ -156,7 +154,7 @@ impl Connection {
             version,
             theirs,
             grant: duplex.grant,
-            account,
+            quota,
             sender: duplex.sender,
             handler,
             pending: Mutex::default(),
@@ -215,14 +213,7 @@ impl Connection {
     }
 
     /// Sends a request, from any thread. `done` runs once: with the response, at the deadline, or at the end.
-    pub fn submit(&self, request: &Request, deadline: Deadline, mut done: Done) {
-        let mut origin = None;
-        if origin::is_charged(request)
-            && let Some(budget) = Budget::current()
-        {
-            origin = Some(charging::origin_of(request, &budget));
-            done = charging::keeping_room(request, budget, done);
-        }
+    pub fn submit(&self, request: &Request, deadline: Deadline, done: Done) {
         let requests_max = self.limits.requests_in_flight_max;
         let stamp = lateness::stamp(self.age());
         let inserted = self
@@ -254,20 +245,8 @@ impl Connection {
             self.sender.cork();
         }
         let sent = with_scratch(|head| {
-            if let Some(origin) = origin {
-                origin::put(head, origin, request.kind());
-            }
             let tail = request.encode(head);
-            self.send(
-                if origin.is_some() {
-                    Kind::Forwarded
-                } else {
-                    request.kind()
-                },
-                id,
-                head,
-                tail,
-            )
+            self.send(request.kind(), id, head, tail)
         });
         if is_batch {
             self.sender.uncork();
@@ -379,6 +358,7 @@ impl Connection {
             };
             let mut taken = 0;
             let mut refused = false;
+
             self.sender.cork();
             // If `receive` failed, handle the valid frames before the invalid one first.
             for frame in frames.drain(..) {
@@ -389,7 +369,9 @@ impl Connection {
                     Ok(Taken::Done) => taken += 1,
                     Ok(Taken::Request(id, request, admitted)) => {
                         taken += 1;
-                        self.answer(id, request, admitted, answers).await;
+                        if let Some(answer) = self.answer(id, request, admitted) {
+                            self.await_answer(answer, answers).await;
+                        }
                     }
                     // Refusals are cheap. Without a yield between them, they are sent in one write.
                     Ok(Taken::Refused) => refused = true,
@@ -487,8 +469,8 @@ impl Connection {
             );
             return Ok(Taken::Done);
         }
-        let (origin, frame) = origin::unwrap(frame)?;
-        let mut admitted = match self.admit(&frame, origin) {
+
+        let mut admitted = match self.admit(&frame) {
             Ok(admitted) => admitted,
             // An error here closes the connection: the client does not even read refusals.
             Err(NoRoom) => {

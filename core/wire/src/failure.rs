@@ -21,7 +21,7 @@ const DETAIL_TOO_MANY_SIBLINGS: u8 = 2;
 const DETAIL_REPLIES_TOO_LARGE: u8 = 3;
 const DETAIL_FORMER_MEMBER: u8 = 4;
 const DETAIL_FOREIGN_CLUSTER: u8 = 5;
-const DETAIL_NO_ROOM: u8 = 6;
+
 const DETAIL_OLD_DIRECTORY: u8 = 7;
 
 /// The tag of a detail without data.
@@ -79,10 +79,7 @@ pub(super) fn encode(head: &mut Vec<u8>, error: &Error) {
             head.put_u8(DETAIL_TOO_MANY_SIBLINGS);
             head.put_u32_le(*limit);
         }
-        Detail::NoRoom { needed } => {
-            head.put_u8(DETAIL_NO_ROOM);
-            head.put_u32_le(*needed);
-        }
+
         plain => head.put_u8(plain_tag(plain)),
     }
 }
@@ -113,9 +110,7 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Error> {
         DETAIL_TOO_MANY_SIBLINGS => error.with_detail(Detail::TooManySiblings {
             limit: reader.u32()?,
         }),
-        DETAIL_NO_ROOM => error.with_detail(Detail::NoRoom {
-            needed: reader.u32()?,
-        }),
+
         tag => {
             let unknown = || Error::corrupt(format!("failure has the unknown detail {tag}"));
             error.with_detail(plain_detail(tag).ok_or_else(unknown)?)

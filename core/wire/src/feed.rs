@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::layout::layout;
 use super::message::KEY_BYTES_MAX;
-use ringkeep_base::budget::ITEM_BYTES;
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, Time};
 
 /// Most topics in one request.

@@ -69,8 +69,7 @@ kinds! {
     Ingest = 0x1c,
     /// Tombstone garbage collection: asks whether keys can be collected, or orders it.
     Collect = 0x1d,
-    /// Wraps a request that a member sends for a client, and names this client.
-    Forwarded = 0x1e,
+
     /// A control request, encoded by `control::encode`.
     ControlRequest = 0x1f,
     /// A batch of transactions on a strong bucket.

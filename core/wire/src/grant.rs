@@ -8,11 +8,11 @@ use std::sync::Arc;
 use super::control::{self, Kind};
 use super::frame;
 use super::hello::{Hello, Role};
-use super::origin::principal_id;
+use super::principal::principal_id;
 use super::request::Request;
 use crate::ScanPageRequest;
 use ringkeep_base::AccessLevel;
-use ringkeep_base::account::Principal;
+
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_commands::Rights;
@@ -97,13 +97,10 @@ impl Grant {
         }
     }
 
-    /// The holder of the account that requests with these rights are charged to.
+    /// Identifies the token or the certificate.
     #[must_use]
-    pub fn principal(&self) -> Principal {
-        Principal {
-            id: self.id,
-            writes: self.level >= AccessLevel::Writer,
-        }
+    pub fn principal(&self) -> u64 {
+        self.id
     }
 
     /// Checks whether the peer may send frames of this kind. Those of members can be costly to decode.

@@ -7,18 +7,46 @@ use super::grant::{Grant, Token};
 use super::hello::Hello;
 use super::request::Request;
 use super::response::Response;
-use ringkeep_base::account::Accounts;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
+use ringkeep_base::quota::Pool;
+
+/// A response, or the wait for it.
+pub enum Handled {
+    /// The request has ended.
+    Now(Response),
+    /// It waits for the disk, or for another node.
+    Later(BoxFuture<'static, Response>),
+}
+
+impl Handled {
+    /// Boxes the future of a request that waits.
+    pub fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
+        Self::Later(Box::pin(response))
+    }
+
+    /// Waits for the response.
+    pub async fn response(self) -> Response {
+        match self {
+            Self::Now(response) => response,
+            Self::Later(response) => response.await,
+        }
+    }
+}
 
 /// Answers the requests of peers.
 pub trait Handler: Send + Sync + 'static {
-    /// Answers one request. The future must not block for long, because it may run on the connection's task.
-    fn handle(&self, peer: &Arc<Connection>, request: Request) -> BoxFuture<'static, Response>;
+    /// Answers one request. Neither the call nor its future may block for long, because they run on the connection's task.
+    fn handle(&self, peer: &Arc<Connection>, request: Request) -> Handled;
 
-    /// The accounts to which connections and requests are charged. `None` sets no limits.
-    fn accounts(&self) -> Option<&Arc<Accounts>> {
+    /// The number of partitions, with which the memory of a scan grows.
+    fn partitions(&self) -> usize {
+        0
+    }
+
+    /// The pool to which connections and requests are charged. `None` sets no limits.
+    fn pool(&self) -> Option<&Arc<Pool>> {
         None
     }
 

@@ -26,8 +26,8 @@ pub mod listing;
 mod memory;
 pub mod merkle;
 mod message;
-mod origin;
 mod pending;
+mod principal;
 mod read_lease;
 mod request;
 mod response;
@@ -47,7 +47,7 @@ pub use connection::{Connection, Done};
 pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use frame::{Frame, FrameDecoder, HEADER_BYTES, Kind, Outgoing};
 pub use grant::{Grant, NODE_SUFFIX, Token};
-pub use handler::Handler;
+pub use handler::{Handled, Handler};
 pub use hello::{FIRST_BYTES_MAX, Hello, Role};
 pub use ingest::Ingest;
 pub use lateness::WRITE_LATE_MAX;
@@ -57,7 +57,7 @@ pub use message::{
     Confirmation, Expiry, KEY_BYTES_MAX, PageItem, Route, SETTLED_ITEMS_MAX, SettledItem,
     VALUE_BYTES_MAX, position,
 };
-pub use origin::principal_at;
+pub use principal::principal_at;
 pub use request::{GcRequest, PageRequest, Request, ScanPageRequest};
 pub use response::Response;
 pub use secret::certificates;

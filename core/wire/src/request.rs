@@ -75,6 +75,8 @@ pub enum Request {
         need: RequestedLevel,
         /// Timeout of the coordinator in milliseconds.
         timeout_ms: u32,
+        /// The most bytes of the record. A larger one fails with `Detail::RepliesTooLarge`.
+        reply_bytes_max: u32,
     },
     /// Asks a node to coordinate one page of a bucket scan.
     Scan(ScanPageRequest),
@@ -157,7 +159,7 @@ pub struct ScanPageRequest {
     pub prefix: Bytes,
     /// Maximum number of items in the response.
     pub items_max: u32,
-    /// Size in bytes after which the response ends.
+    /// The most bytes of one value. A larger one may fail with `Detail::RepliesTooLarge`.
     pub bytes_max: u32,
     /// The read consistency level, for each partition.
     pub need: RequestedLevel,

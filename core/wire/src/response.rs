@@ -13,7 +13,7 @@ use super::message::{Confirmation, EMPTY, KEY_BYTES_MAX, PageItem, SETTLED_ITEMS
 use super::read_lease::LEASED_SHARDS_MAX;
 use super::strong::{LeaseAnswer, Updated, Vote, put_updated, read_updated};
 use super::transaction::{Answer, Answers, Transacted, put_answers, read_answers};
-use ringkeep_base::budget::ITEM_BYTES;
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Dot, Epoch, Time};
 use ringkeep_commands::{Outcome, Reply};

@@ -42,10 +42,7 @@ impl Rights {
             let edition = Some(handler.tokens_edition());
             if self.edition != edition {
                 let grant = handler.grant(token).inspect_err(|_| self.gone = true)?;
-                // The lookup resizes the account for the token's new role.
-                let _account = handler
-                    .accounts()
-                    .map(|accounts| accounts.of(grant.principal()));
+
                 self.grant = Some(grant);
                 self.edition = edition;
             }

@@ -1,6 +1,5 @@
 //! Accepts connections up to a limit, performs the handshake within a deadline, and starts each connection.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -14,13 +13,13 @@ use super::frame::{Kind, Outgoing};
 use super::handler::Handler;
 use super::hello::{Hello, Role, VERSION_NONE};
 use super::limits::Limits;
-use super::origin::{principal_at, principal_id};
+
 use super::response::Response;
 use super::transport::{Arriving, Duplex, FrameSender, Listener};
 use ringkeep_base::AccessLevel;
-use ringkeep_base::account::{Charge, Principal};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::quota::Quota;
 
 /// Pause after a failed accept. The usual cause is a temporary lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -115,12 +114,9 @@ pub fn serve(
             let closing = closing.clone();
             let connections = connections.clone();
             accept_env.spawn(async move {
-                let greeted = env.deadline(limits.handshake).limit(greet(
-                    proving,
-                    address,
-                    &*handler,
-                    &connections,
-                ));
+                let greeted =
+                    env.deadline(limits.handshake)
+                        .limit(greet(proving, &*handler, &connections));
                 // Disconnect silently if the handshake takes too long or the connection is evicted.
                 let greeted = tokio::select! {
                     biased;
@@ -131,18 +127,17 @@ pub fn serve(
                     duplex,
                     theirs,
                     version,
-                    charge,
+                    quota,
                 })) = greeted
                     && permit.finish_handshake()
                 {
-                    let account = charge.as_ref().map(|charge| Arc::clone(charge.account()));
                     let connection = Connection::start(
                         &env,
                         duplex,
                         theirs,
                         version,
                         Some(handler),
-                        account,
+                        quota,
                         limits,
                     );
                     if closing
@@ -165,14 +160,13 @@ struct Greeted {
     duplex: Duplex,
     theirs: Hello,
     version: u8,
-    /// The connection's share of the peer's account.
-    charge: Option<Charge>,
+    quota: Option<Arc<Quota>>,
 }
 
 /// The accepting side of the handshake: reads the peer's hello, lets the handler check it, and sends ours.
 async fn greet(
     proving: BoxFuture<'static, Result<Duplex>>,
-    address: Option<IpAddr>,
+
     handler: &dyn Handler,
     connections: &ConnectionLimit,
 ) -> Result<Greeted> {
@@ -192,15 +186,15 @@ async fn greet(
         })
         .and_then(|()| handler.greet(&theirs))
         .and_then(|ours| Ok((ours.versions.agree(theirs.versions)?, ours)))
-        .and_then(|agreed| Ok((agreed, charge(&mut duplex, &theirs, address, handler)?)));
+        .and_then(|agreed| Ok((agreed, open_quota(&mut duplex, &theirs, handler)?)));
     match greeted {
-        Ok(((version, ours), charge)) => {
+        Ok(((version, ours), quota)) => {
             send_hello(&*duplex.sender, &ours)?;
             Ok(Greeted {
                 duplex,
                 theirs,
                 version,
-                charge,
+                quota,
             })
         }
         Err(error) => {
@@ -229,38 +223,28 @@ fn admit(duplex: &mut Duplex, theirs: &Hello, handler: &dyn Handler) -> Result<(
     grant.check_id(theirs)
 }
 
-/// Finds the peer's account, and charges the connection to it. A member's account is for the requests of its
-/// application.
-fn charge(
+/// Gives the connection its quota. That of a member is only for the requests that it coordinates.
+fn open_quota(
     duplex: &mut Duplex,
     theirs: &Hello,
-    address: Option<IpAddr>,
     handler: &dyn Handler,
-) -> Result<Option<Charge>> {
-    let Some(accounts) = handler.accounts() else {
+) -> Result<Option<Arc<Quota>>> {
+    let Some(pool) = handler.pool() else {
         return Ok(None);
     };
-    let account = accounts.of(match (theirs.role, &duplex.grant) {
-        (Role::Client, Some(grant)) => grant.principal(),
-        (Role::Client, None) => principal_at(address),
-        _ => Principal {
-            id: principal_id("member", theirs.id.as_bytes()),
-            writes: true,
-        },
-    });
-    let charge = if theirs.role == Role::Client {
-        account.connection()?
+    let quota = if theirs.role == Role::Client {
+        pool.of_client()?
     } else {
-        account.input()
+        pool.of_member()
     };
     if theirs.role == Role::Client {
-        duplex.sender.charge_to(&account);
+        duplex.sender.charge_to(&quota);
     }
     if theirs.role != Role::Member {
         // Without certificates, anybody can claim to be a node that wants to join.
-        duplex.receiver.charge_to(&account);
+        duplex.receiver.charge_to(&quota);
     }
-    Ok(Some(charge))
+    Ok(Some(quota))
 }
 
 /// Sends the reason and closes the connection.

@@ -13,7 +13,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use super::grant::{Grant, Token};
-use super::origin::principal_id;
+use super::principal::principal_id;
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use super::frame::{Frame, Outgoing};
 use super::grant::Grant;
-use ringkeep_base::account::Account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
+use ringkeep_base::quota::Quota;
 
 /// Opens and accepts connections.
 pub trait Transport: Send + Sync + fmt::Debug {
@@ -90,8 +90,8 @@ pub trait FrameSender: Send + Sync + fmt::Debug {
     /// Sends the collected frames in one write.
     fn uncork(&self) {}
 
-    /// Charges the queue to a client's account from now on, and sets a time limit for reading it.
-    fn charge_to(&self, _account: &Arc<Account>) {}
+    /// Charges the queue to a connection's quota from now on, and sets a time limit for reading it.
+    fn charge_to(&self, _quota: &Arc<Quota>) {}
 
     /// Whether no frame is queued or being written.
     fn is_idle(&self) -> bool;
@@ -102,8 +102,8 @@ pub trait FrameSender: Send + Sync + fmt::Debug {
 
 /// The receiving direction.
 pub trait FrameReceiver: Send + fmt::Debug {
-    /// Charges unfinished frames to a client's account from now on, and sets a time limit for each frame.
-    fn charge_to(&mut self, _account: &Arc<Account>) {}
+    /// Charges unfinished frames to a connection's quota from now on, and sets a time limit for each frame.
+    fn charge_to(&mut self, _quota: &Arc<Quota>) {}
 
     /// Waits for the first frame, at most `FIRST_BYTES_MAX` long. `None` if the peer closed the connection.
     ///

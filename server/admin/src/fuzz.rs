@@ -34,7 +34,6 @@ async fn heard(shared: &Shared, request: &[u8]) -> String {
         .unwrap();
     let peer = Peer {
         permit,
-        address,
         charge: Default::default(),
     };
     let (mut client, server) = tokio::io::duplex(64 << 10);

@@ -19,7 +19,6 @@ mod routes;
 mod views;
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,8 +28,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ringkeep::{Env, Error, Node, Result, Settings};
 use ringkeep_base::Refusals;
-use ringkeep_base::account::Charge;
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::quota::Charge;
 use ringkeep_base::settings::{is_loopback, parse_address};
 use ringkeep_platform::fork::close_in_children;
 use ringkeep_platform::net::leaves_descriptors;
@@ -70,8 +69,7 @@ struct Shared {
 #[derive(Debug)]
 struct Peer {
     permit: ConnectionPermit,
-    address: IpAddr,
-    /// The connection's share of the account for which it made its first request.
+    /// Set by its first request that is no probe.
     charge: OnceLock<Charge>,
 }
 
@@ -220,7 +218,6 @@ async fn accept(shared: &Arc<Shared>, listener: &TcpListener, open: &Cancellatio
         };
         let peer = Peer {
             permit,
-            address,
             charge: OnceLock::new(),
         };
         close_in_children(&stream);

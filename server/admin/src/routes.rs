@@ -1,6 +1,5 @@
 //! The HTTP routes and their handlers. A test compares the table with `openapi.json`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,12 +8,12 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use ringkeep::{AdminOperation, Error, Node, Result};
-use ringkeep_base::account::{Account, Expected};
 use ringkeep_base::hex;
+use ringkeep_base::quota::Expected;
 use ringkeep_base::settings::parse_pairs;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_store::EventsRequest;
-use ringkeep_wire::{Grant, principal_at};
+use ringkeep_wire::Grant;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -27,11 +26,7 @@ use super::{Peer, Shared, metrics, views};
 const BODY_BYTES_MAX: usize = 4 << 10;
 /// The charge for a connection: its buffers and one response, which is sent before the next request is read.
 const CONNECTION_BYTES: usize = 256 << 10;
-/// A connection with a token costs at least one part in this many of its account. Such connections are never
-/// evicted, so one token must not get all of this port's.
-const ACCOUNT_PARTS: usize = 256;
-/// The work of a request. A view of the whole cluster takes about as long as copying this many bytes.
-const REQUEST_WORK: usize = 256 << 10;
+
 /// Time limit for receiving a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of events in one response.
@@ -186,15 +181,9 @@ struct OfMember {
 
 /// Answers any request; errors become responses too.
 pub(super) async fn answer(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> Answer {
-    let admitted = admit(shared, &request);
-    // A request that is refused counts towards the account of its address.
-    let grant = admitted.as_ref().ok().and_then(|(_, grant)| grant.as_ref());
-    let principal = grant.map_or_else(|| principal_at(Some(peer.address)), Grant::principal);
-    let account = shared.node.accounts().of(principal);
-    account.turn().await;
-    account.work(REQUEST_WORK);
-    match admitted {
-        Ok((route, grant)) => carry_out(shared, peer, route, grant, account, request)
+    tokio::task::yield_now().await;
+    match admit(shared, &request) {
+        Ok((route, grant)) => carry_out(shared, peer, route, grant, request)
             .await
             .unwrap_or_else(Answer::from),
         Err(refusal) => *refusal,
@@ -246,26 +235,24 @@ async fn carry_out(
     peer: &Peer,
     route: &'static Route,
     grant: Option<Grant>,
-    account: Arc<Account>,
+
     request: Request<Incoming>,
 ) -> Result<Answer, Refused> {
     let (head, body) = request.into_parts();
     let path = route.path;
     let query = || Query::parse(head.uri.query().unwrap_or_default());
     if route.right == Right::Probe {
-        // Probes take no memory from the account, so they never fail because of others at their address.
+        // Probes take no memory from the pool, so they never fail because of others.
         return Ok(show(shared, route.endpoint, &query()?).await?);
     }
-    if peer.charge.get().is_none() {
-        let mut charge = account.input();
-        let has_token = grant.as_ref().is_some_and(|grant| grant.token.is_some());
-        charge.set(CONNECTION_BYTES.max(if has_token {
-            account.bytes_max() / ACCOUNT_PARTS
-        } else {
-            0
-        }))?;
-        peer.charge.get_or_init(|| charge);
-    }
+    let charge = match peer.charge.get() {
+        Some(charge) => charge,
+        None => {
+            let mut charge = shared.node.pool().of_client()?.input();
+            charge.set(CONNECTION_BYTES)?;
+            peer.charge.get_or_init(|| charge)
+        }
+    };
     let token = grant.and_then(|grant| grant.token);
     if token.is_some() {
         // From now on, new connections cannot evict this one.
@@ -283,9 +270,22 @@ async fn carry_out(
         return act(&shared.node, route.endpoint, &body).await;
     }
     let query = query()?;
-    let show = || show(shared, route.endpoint, &query);
-    let wait_max = shared.node.store().driver().settings().timeout();
-    Ok(account.run_in_room(Expected::Pages, wait_max, show).await?)
+    if !matches!(route.endpoint, Endpoint::Ring | Endpoint::Queues) {
+        return Ok(show(shared, route.endpoint, &query).await?);
+    }
+    // These views ask every shard.
+    let store = shared.node.store();
+    let partitions = store
+        .topology()
+        .map_or(0, |topology| topology.partitions as usize);
+    let _room = charge
+        .quota()
+        .first_room(
+            Expected::Pages { partitions },
+            store.driver().settings().timeout(),
+        )
+        .await?;
+    Ok(show(shared, route.endpoint, &query).await?)
 }
 
 /// Describes the client in the audit log.

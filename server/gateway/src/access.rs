@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ringkeep_base::AccessLevel;
-use ringkeep_base::account::{Account, Charge, Principal};
+use ringkeep_base::quota::Quota;
 use ringkeep_wire::{Grant, Token};
 
 use super::command::Command;
@@ -21,40 +21,37 @@ pub(super) struct Access {
     shown: Option<(Token, u64)>,
     /// The buckets for which that token is valid. `None`: all.
     buckets: Option<Vec<String>>,
-    /// The connection's share of the client's account.
-    charge: Charge,
+    /// Identifies the client's token, certificate or address. 0 for a stranger.
+    pub(super) principal: u64,
+    quota: Arc<Quota>,
 }
 
 /// The identity of a client before it sends a token: its certificate, or its address if the port asks for
 /// nothing. `None` for a stranger.
-pub(super) type Certified = Option<(AccessLevel, Principal)>;
-
-/// Charges a connection to an account.
-fn connect(account: &Arc<Account>) -> Result<Charge, Reply> {
-    Ok(account.connection()?)
-}
+pub(super) type Certified = Option<(AccessLevel, u64)>;
 
 impl Access {
     /// The initial permissions of a client.
     ///
     /// # Errors
-    /// The error reply if its account has no room for another connection.
+    /// The error reply if the node has no memory for another connection.
     pub(super) fn first(shared: &Shared, certified: Certified) -> Result<Self, Reply> {
-        let (level, account) = match certified {
-            Some((level, principal)) => (level, shared.accounts().of(principal)),
-            None => (AccessLevel::Nobody, shared.accounts().of_stranger()),
+        let (level, principal, quota) = match certified {
+            Some((level, principal)) => (level, principal, shared.pool().of_client()?),
+            None => (AccessLevel::Nobody, 0, shared.pool().of_stranger()),
         };
         Ok(Self {
             level,
             shown: None,
             buckets: None,
-            charge: connect(&account)?,
+            principal,
+            quota,
         })
     }
 
-    /// The account that the client's commands are charged to.
-    pub(super) fn account(&self) -> &Arc<Account> {
-        self.charge.account()
+    /// The quota that the client's commands are charged to.
+    pub(super) fn quota(&self) -> &Arc<Quota> {
+        &self.quota
     }
 
     /// Authenticates a client with a token as its password. `user` is `default` or the name of the token.
@@ -87,10 +84,10 @@ impl Access {
             return Err(wrong());
         }
         let level = level(&grant, shared)?;
-        let account = shared.accounts().of(grant.principal());
-        if !Arc::ptr_eq(&account, self.account()) {
-            self.charge = connect(&account)?;
+        if !self.is_known() {
+            self.quota = shared.pool().of_client()?;
         }
+        self.principal = grant.principal();
         self.level = level;
         self.buckets = buckets(&grant);
         self.shown = Some((token, edition));
@@ -112,8 +109,7 @@ impl Access {
             let grant = tokens.grant(token).map_err(gone)?;
             self.level = level(&grant, shared)?;
             self.buckets = buckets(&grant);
-            // The lookup resizes the account for the token's new role.
-            let _account = shared.accounts().of(grant.principal());
+
             *edition = now;
         }
         Ok(())
@@ -122,6 +118,10 @@ impl Access {
     /// Whether the client is authenticated, or does not need to be.
     pub(super) fn is_known(&self) -> bool {
         self.level > AccessLevel::Nobody
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        self.level >= AccessLevel::Writer
     }
 
     /// Whether the client may use a bucket.
@@ -142,7 +142,7 @@ impl Access {
         if let Some(bucket) = bucket.filter(|bucket| !self.may_use(bucket)) {
             return Some(not_valid(bucket));
         }
-        (command.writes && self.level < AccessLevel::Writer).then(|| {
+        (command.writes && !self.may_write()).then(|| {
             Reply::Error(format!(
                 "NOPERM this token has no permission to run the '{}' command",
                 command.name

@@ -3,8 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 use ringkeep::Kind;
-use ringkeep_base::account::REQUEST_BYTES;
-use ringkeep_base::budget::{ITEM_BYTES, REQUEST_WORK};
+use ringkeep_base::capacity::ITEM_BYTES;
+use ringkeep_base::quota::REQUEST_BYTES;
 use ringkeep_commands::Call;
 
 use super::command::{self, Command, Keys, Run, call_of};
@@ -73,7 +73,6 @@ impl Batch {
     ) -> Self {
         let mut batch = Self::default();
         while batch.last.is_none() && batch.bytes < REQUESTS_BYTES_MAX {
-            let arguments_before = parser.argument_count();
             match parser.next(input) {
                 Ok(Some(request)) => {
                     batch.bytes += memory_of(&request);
@@ -85,12 +84,7 @@ impl Batch {
                         batch.last = Some(Ok(request));
                     }
                 }
-                Ok(None) => {
-                    // Parsing takes time, even if the request never ends.
-                    let arguments = parser.argument_count() - arguments_before;
-                    keyspace.account.work(arguments * ITEM_BYTES);
-                    break;
-                }
+                Ok(None) => break,
                 Err(malformed) => batch.last = Some(Err(malformed)),
             }
         }
@@ -141,11 +135,6 @@ impl Batch {
             self.calls.len().min(IN_FLIGHT_MAX) * REQUEST_BYTES
         };
         REQUEST_BYTES + self.bytes + calls_bytes
-    }
-
-    /// The work of parsing and starting the requests, in bytes.
-    pub(super) fn work(&self) -> usize {
-        self.len() * REQUEST_WORK + self.bytes
     }
 
     /// Whether a call must wait for an earlier one. In a colocated bucket, all commands keep their order, as in Redis.

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use ringkeep::Result;
-use ringkeep_base::budget::ITEM_BYTES;
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::Deadline;
 use ringkeep_commands::KEYS_MAX;
 use ringkeep_redis::{Attempt, Blocked, Command};
@@ -46,7 +46,7 @@ pub(super) async fn run(
         Ok(key) => key,
         Err(refusal) => return Ok(Some(refusal)),
     };
-    let mut charge = keyspace.account.input();
+    let mut charge = keyspace.quota.input();
     charge.set(count * PLACE_BYTES)?;
     let places = Places::new(keyspace, count);
     // `None` until the first attempt has blocked: the leader's reply has the timeout.

@@ -1,4 +1,4 @@
-//! The input and the output of a connection. Both are charged to the client's account as far as they exceed the
+//! The input and the output of a connection. Both are charged to the connection's quota as far as they exceed the
 //! small buffers that the charge for a connection covers.
 
 use std::collections::VecDeque;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use ringkeep_base::account::{Account, Charge};
+use ringkeep_base::quota::{Charge, Quota};
 use ringkeep_wire::SecureStream;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
@@ -40,17 +40,17 @@ pub(super) struct Input {
 }
 
 impl Input {
-    pub(super) fn new(account: &Arc<Account>) -> Self {
+    pub(super) fn new(quota: &Arc<Quota>) -> Self {
         Self {
             bytes: BytesMut::with_capacity(INPUT_BYTES),
             size: INPUT_BYTES,
-            charge: account.input(),
+            charge: quota.input(),
         }
     }
 
-    /// Moves the charge to another account.
-    pub(super) fn charge_to(&mut self, account: &Arc<Account>) {
-        let before = std::mem::replace(&mut self.charge, account.input());
+    /// Moves the charge to another quota.
+    pub(super) fn charge_to(&mut self, quota: &Arc<Quota>) {
+        let before = std::mem::replace(&mut self.charge, quota.input());
         self.charge.force(before.bytes());
     }
 
@@ -60,7 +60,7 @@ impl Input {
     }
 
     /// Makes space for the next read, in which an argument may lack `missing` bytes. `parsed` is the memory of
-    /// the parser. Returns false if the account has no room.
+    /// the parser. Returns false if the quota has no room.
     pub(super) fn make_space(&mut self, missing: usize, parsed: usize) -> bool {
         let length = self.bytes.len();
         let wanted = missing.max(INPUT_BYTES / 4);
@@ -106,22 +106,22 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(account: &Arc<Account>) -> Self {
+    pub(super) fn new(quota: &Arc<Quota>) -> Self {
         let full = VecDeque::new();
         let open = BytesMut::new();
         Self {
             full,
             open,
-            charge: account.results(),
+            charge: quota.results(),
             length: 0,
             held: false,
             taken: 0,
         }
     }
 
-    /// Charges further replies to another account.
-    pub(super) fn charge_to(&mut self, account: &Arc<Account>) {
-        let before = std::mem::replace(&mut self.charge, account.results());
+    /// Charges further replies to another quota.
+    pub(super) fn charge_to(&mut self, quota: &Arc<Quota>) {
+        let before = std::mem::replace(&mut self.charge, quota.results());
         self.charge.force(before.bytes());
     }
 
@@ -141,7 +141,6 @@ impl Output {
     /// Appends a reply. The charge is forced, because the output takes the place of values that were charged.
     pub(super) fn push(&mut self, reply: &Reply, version: Version) {
         let bytes = reply.byte_len();
-        self.charge.account().work(bytes);
         match reply {
             // A large value is sent in place.
             Reply::Bulk(value) | Reply::Value(FoundValue { value, .. })
@@ -152,7 +151,7 @@ impl Output {
                 self.length += value.len();
                 self.full.push_back(
                     self.charge
-                        .account()
+                        .quota()
                         .results()
                         .attach(value.len(), value.clone()),
                 );
@@ -207,7 +206,7 @@ impl Output {
         if self.open.is_empty() {
             return;
         }
-        let next = self.charge.account().results();
+        let next = self.charge.quota().results();
         let charge = std::mem::replace(&mut self.charge, next);
         let open = std::mem::take(&mut self.open);
         let size = charge.bytes() + OUTPUT_BYTES_KEPT;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ringkeep::Result;
-use ringkeep_base::account::Charge;
-use ringkeep_base::budget::{self, ITEM_BYTES, REQUEST_WORK};
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::quota::Charge;
 use ringkeep_base::sync::Mutex;
 use ringkeep_store::{Delivery, Inbox, Listening};
+use tokio::task::coop::consume_budget;
 
 use super::command::argument;
 use super::gateway::Shared;
@@ -79,14 +80,12 @@ impl Subscribers {
     /// The patterns that pass a test, with their numbers of subscribers.
     fn patterns(&self, keeps: impl Fn(&[u8]) -> bool) -> Vec<(Bytes, usize)> {
         let counts = self.counts.lock();
-        let patterns = counts
-            .range(
-                Topic {
-                    is_pattern: true,
-                    name: Bytes::new(),
-                }..,
-            )
-            .inspect(|_| budget::work(ITEM_BYTES));
+        let patterns = counts.range(
+            Topic {
+                is_pattern: true,
+                name: Bytes::new(),
+            }..,
+        );
         patterns
             .filter(|(topic, _)| keeps(&topic.name))
             .map(|(topic, count)| (topic.name.clone(), *count))
@@ -109,7 +108,6 @@ impl Subscribers {
             topics.take_while(|(topic, _)| !topic.is_pattern && topic.name.starts_with(prefix))
         {
             let steps = 16 + name.len() * (pattern.len() - prefix.len());
-            budget::work(steps);
             work += steps;
             if work > LIST_WORK_MAX {
                 return Err(Reply::error(
@@ -157,12 +155,6 @@ impl Subscriptions {
             is_pattern: label.is_some(),
             name: label.clone().unwrap_or_else(|| channel.clone()),
         };
-        budget::work(
-            REQUEST_WORK
-                + label
-                    .as_ref()
-                    .map_or(0, |pattern| pattern.len() * channel.len()),
-        );
         let fits = self.topics.contains_key(&topic)
             && label
                 .as_ref()
@@ -204,8 +196,7 @@ impl Subscriptions {
         let channels = keyspace.database(0);
         channels.rules().await?;
         for name in request.iter().skip(1) {
-            budget::work(16 * (REQUEST_WORK + name.len()));
-            budget::turn().await;
+            consume_budget().await;
             if !self.topics.contains_key(&Topic {
                 is_pattern,
                 name: name.clone(),
@@ -214,7 +205,7 @@ impl Subscriptions {
                     glob::check(name)?;
                 }
                 // Each member keeps the name, too.
-                let mut charge = keyspace.account.input();
+                let mut charge = keyspace.quota.input();
                 charge.set(16 * (ITEM_BYTES + name.len()))?;
                 let topic = Topic {
                     is_pattern,
@@ -230,7 +221,7 @@ impl Subscriptions {
                 let inbox = self
                     .inbox
                     .get_or_insert_with(|| Inbox::new(ringkeep::Bucket::clone(&channels)));
-                let listening = inbox.listen(start, label, &keyspace.account).await?;
+                let listening = inbox.listen(start, label, &keyspace.quota).await?;
                 *shared
                     .subscribers
                     .counts
@@ -321,8 +312,7 @@ pub(super) fn unsubscribe<'a>(
                 .collect(),
         };
         for topic in topics {
-            budget::work(4 * REQUEST_WORK);
-            budget::turn().await;
+            consume_budget().await;
             subscriptions.remove(&topic);
             replies.push(subscriptions.confirmation(&command, Some(topic.name)));
         }
@@ -335,8 +325,7 @@ pub(super) fn unsubscribe<'a>(
 
 /// The subscribers of a channel in other processes. There are none before the bucket of the channels exists.
 async fn distant(keyspace: &Keyspace, channel: &Bytes, with_patterns: bool) -> usize {
-    budget::work(8 * REQUEST_WORK);
-    budget::turn().await;
+    consume_budget().await;
     keyspace
         .database(0)
         .distant_subscribers(channel.clone(), with_patterns)
@@ -368,8 +357,7 @@ pub(super) fn publish<'a>(
             return error.into();
         }
         for (pattern, subscribers) in patterns {
-            budget::work(pattern.len() * channel.len());
-            budget::turn().await;
+            consume_budget().await;
             if glob::matches(&pattern, &channel) {
                 count += subscribers;
             }

@@ -14,9 +14,8 @@ use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesOrdered;
 use ringkeep::{Env, ErrorKind, Result};
-use ringkeep_base::account::Charge;
-use ringkeep_base::budget::Budget;
 use ringkeep_base::env::{BoxFuture, Deadline, poll_once};
+use ringkeep_base::quota::Charge;
 use ringkeep_commands::Call;
 use ringkeep_store::{Delivery, Replied};
 use ringkeep_wire::{ConnectionPermit, VALUE_BYTES_MAX};
@@ -36,9 +35,9 @@ use super::{blocking, keys, scripts};
 /// Number of commands after which other clients get a turn. Smaller than the budget of a Tokio task, after which
 /// operations of the store would do the same one by one.
 const COMMANDS_PER_TURN: u32 = 100;
-/// Minimum read rate of a client in bytes per second while its account is more than half full.
+/// Minimum read rate of a client in bytes per second while memory is scarce.
 const TAKEN_PER_SECOND_MIN: u64 = 1 << 20;
-/// Interval for checking whether the account has room again.
+/// Interval for checking whether the quota has room again.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval for checking the token of a client that waits for a key.
 const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,7 +57,7 @@ enum End {
 enum Need {
     /// All complete requests are answered.
     Input,
-    /// The next commands need room in the output, or in the account.
+    /// The next commands need room in the output, or in the quota.
     Room,
 }
 
@@ -68,7 +67,7 @@ struct Deadlines {
     login: Deadline,
     /// The next check of the client's read rate.
     read_rate: Deadline,
-    /// The account must have room by then. `None` while it has some.
+    /// The quota must have room by then. `None` while it has some.
     room: Option<Deadline>,
 }
 
@@ -134,7 +133,7 @@ impl Connection {
         permit: ConnectionPermit,
     ) -> Self {
         Self {
-            socket: Socket::new(stream, &env, session.account()),
+            socket: Socket::new(stream, &env, session.quota()),
             deadlines: Deadlines::start(&env, &session),
             env,
             permit,
@@ -151,10 +150,10 @@ impl Connection {
     /// answered.
     pub(super) async fn run(mut self) {
         loop {
-            let account = Arc::clone(self.session.account());
-            self.socket.charge_to(&account);
-            self.keyspace.account = Arc::clone(&account);
-            match Budget::of(account).run(self.serve()).await {
+            let quota = Arc::clone(self.session.quota());
+            self.socket.charge_to(&quota);
+            self.keyspace.quota = quota;
+            match self.serve().await {
                 Ok(()) => {}
                 Err(End::AfterReplies) => return self.close().await,
                 Err(End::Now) => return,
@@ -162,7 +161,7 @@ impl Connection {
         }
     }
 
-    /// Runs batches until the client gets another account: it has authenticated, or ended its authentication.
+    /// Runs batches until the client gets another quota: it has authenticated, or ended its authentication.
     async fn serve(&mut self) -> Result<(), End> {
         if self.session.is_known() && !self.permit.finish_handshake() {
             // Another connection got the slot a moment ago.
@@ -170,15 +169,16 @@ impl Connection {
         }
         self.deadlines = Deadlines::start(&self.env, &self.session);
         loop {
-            let has_other_account = !Arc::ptr_eq(self.session.account(), &self.keyspace.account);
-            if has_other_account && !self.session.ends {
+            let has_other_quota = !Arc::ptr_eq(self.session.quota(), &self.keyspace.quota);
+            if has_other_quota && !self.session.ends {
                 return Ok(());
             }
             self.wait_for_turn().await?;
-            if self.keyspace.account.is_overdrawn() && !self.socket.input.bytes.is_empty() {
+            if self.keyspace.quota.is_overdrawn() && !self.socket.input.bytes.is_empty() {
                 self.wait(Need::Room).await?;
                 continue;
             }
+            self.keyspace.principal = self.session.access.principal;
             let batch = self.read_batch();
             if batch.is_empty() {
                 self.has_seen_outage = false;
@@ -207,18 +207,17 @@ impl Connection {
 
     fn request_limits(&self) -> RequestLimits {
         if self.session.is_known() {
-            RequestLimits::of(&self.keyspace.account)
+            RequestLimits::of(&self.keyspace.quota)
         } else {
             RequestLimits::STRANGER
         }
     }
 
-    /// Charges a batch to the client's account, until its last reply is in the output.
+    /// Charges a batch to the connection's quota, until its last reply is in the output.
     fn reserve(&self, batch: &Batch) -> Charge {
-        let account = &self.keyspace.account;
-        account.work(batch.work());
+        let quota = &self.keyspace.quota;
         // The requests take the place of the input from which they were copied.
-        let mut charge = account.input();
+        let mut charge = quota.input();
         charge.force(batch.memory());
         charge
     }
@@ -285,7 +284,7 @@ impl Connection {
         let has_room = in_flight.calls.len() < replies_that_fit.min(IN_FLIGHT_MAX);
         let mut earlier_calls = in_flight.calls.iter();
         let must_wait = earlier_calls.any(|earlier| batch.must_wait(call, earlier));
-        let may_go_on = !self.must_pause() && !self.must_end() && !self.has_seen_outage;
+        let may_go_on = !self.socket.output.is_full() && !self.must_end() && !self.has_seen_outage;
         has_room && !must_wait && may_go_on
     }
 
@@ -468,7 +467,7 @@ impl Connection {
             if let Some(parts) = self.session.subscriptions.parts(delivery) {
                 self.push_message(&parts);
             }
-            if !self.must_pause() {
+            if !self.socket.output.is_full() {
                 next = self.session.subscriptions.buffered();
             }
         }
@@ -483,14 +482,9 @@ impl Connection {
         }
     }
 
-    /// Whether the client must first read some replies, or let other clients work.
-    fn must_pause(&self) -> bool {
-        self.socket.output.is_full() || self.keyspace.account.is_turn_over()
-    }
-
     /// Whether no further command may run. After a client has gone, only its writes still matter.
     fn must_end(&self) -> bool {
-        self.session.ends || self.socket.is_gone && !self.keyspace.account.principal().writes
+        self.session.ends || self.socket.is_gone && !self.session.access.may_write()
     }
 
     /// Reads what has arrived. Returns whether the client has closed its sending side.
@@ -511,9 +505,8 @@ impl Connection {
             self.session.ends = true;
         }
         loop {
-            if self.must_pause() {
+            if self.socket.output.is_full() {
                 self.socket.send_now().await;
-                self.keyspace.account.turn().await;
             }
             if self.must_end() {
                 return Err(End::AfterReplies);
@@ -533,10 +526,10 @@ impl Connection {
         }
         self.commands_in_turn = 0;
         let reads = self.make_space(need);
-        // With full output, the connection waits for the client. Otherwise it may wait for the account.
+        // With full output, the connection waits for the client. Otherwise it may wait for the quota.
         let is_full = self.socket.output.is_full();
-        let waits_for_account = !is_full && (need == Need::Room || !reads);
-        self.limit_wait_for_account(waits_for_account)?;
+        let waits_for_quota = !is_full && (need == Need::Room || !reads);
+        self.limit_wait_for_quota(waits_for_quota)?;
 
         let is_stranger = !self.session.is_known();
         let is_idle = need == Need::Input && self.socket.output.is_empty();
@@ -554,7 +547,7 @@ impl Connection {
             () = self.socket.transfer(unsent_max, reads) => {}
             delivery = self.session.subscriptions.next(), if !is_full => self.deliver(delivery),
             _late = read_rate.limit(pending::<()>()), if is_full => self.check_read_rate()?,
-            () = self.env.sleep(POLL_INTERVAL), if waits_for_account => {}
+            () = self.env.sleep(POLL_INTERVAL), if waits_for_quota => {}
             () = self.session.shared.closing.cancelled(), if is_idle => return Err(End::Now),
         }
         if !self.socket.output.is_full() && self.deadlines.read_rate.passed() {
@@ -564,7 +557,7 @@ impl Connection {
     }
 
     /// Makes space for more input. Returns whether to read now: not if commands are waiting and enough input is
-    /// buffered, or if the account has no room.
+    /// buffered, or if the quota has no room.
     fn make_space(&mut self, need: Need) -> bool {
         let buffered_max = if self.session.is_known() {
             self.request_limits().bytes
@@ -580,27 +573,26 @@ impl Connection {
         input.make_space(missing, self.parser.byte_len())
     }
 
-    /// Ends the connection if its account has had no room for too long.
-    fn limit_wait_for_account(&mut self, waits: bool) -> Result<(), End> {
+    /// Ends the connection if its quota has had no room for too long.
+    fn limit_wait_for_quota(&mut self, waits: bool) -> Result<(), End> {
         if !waits {
             self.deadlines.room = None;
             return Ok(());
         }
         let start = || self.env.deadline(self.session.shared.room_wait_max);
         if self.deadlines.room.get_or_insert_with(start).passed() {
-            self.say(&Reply::from(self.keyspace.account.refusal()));
+            self.say(&Reply::from(self.keyspace.quota.refuse()));
             return Err(End::AfterReplies);
         }
         Ok(())
     }
 
-    /// Ends the connection if its unread replies keep memory from the other connections of its account.
+    /// Ends the connection if its unread replies keep memory from other connections.
     fn check_read_rate(&mut self) -> Result<(), End> {
         let interval = self.session.shared.room_wait_max;
         let taken = std::mem::take(&mut self.socket.output.taken) as u64;
         let taken_min = TAKEN_PER_SECOND_MIN.saturating_mul(interval.as_secs().max(1));
-        let account = &self.keyspace.account;
-        if taken < taken_min && account.held() > account.bytes_max() / 2 {
+        if taken < taken_min && self.keyspace.quota.is_scarce() {
             // The client would not read an error message either.
             return Err(End::Now);
         }
@@ -612,7 +604,7 @@ impl Connection {
     /// handshake timeout.
     async fn close(mut self) {
         // Free the memory that only further commands would need.
-        self.socket.input = Input::new(&self.keyspace.account);
+        self.socket.input = Input::new(&self.keyspace.quota);
         self.parser = Parser::default();
         self.session.transaction = Transaction::default();
         self.session.subscriptions = Subscriptions::default();

@@ -2,12 +2,10 @@
 //! between the read and the write of a command, its value is restored on top. If another client deletes the key, the
 //! delete is repeated. So acknowledged writes stay visible, or the command fails.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep::{Bucket, Entry, Error, ErrorKind, Result, Ttl, WriteOptions};
-use ringkeep_base::budget::Budget;
 use ringkeep_base::ids::Time;
 use ringkeep_commands::{Call, Command, Expiry, FoundValue, Outcome, View, execute};
 use ringkeep_store::Value;
@@ -160,10 +158,9 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
             }
             (Some(Some(new)), Some(seen)) if keeps_value(&new) => {
                 // It reads the value again after its write, and must not run again for lack of room then.
-                // So this budget limits only work.
-                let budget = Budget::of(Arc::clone(&bucket.account));
-                let change = change_expiry(bucket, key.clone(), seen, new.expires, TRIES);
-                if !budget.run(change).await? {
+                let mut unlimited = Bucket::clone(bucket);
+                unlimited.limit_replies(u32::MAX);
+                if !change_expiry(&unlimited, key.clone(), seen, new.expires, TRIES).await? {
                     // Another client has deleted the key. The command runs again without a value.
                     continue;
                 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use ringkeep::{Env, Error, Kind, Node, Result, Settings};
 use ringkeep_admin::Page;
 use ringkeep_base::AccessLevel;
-use ringkeep_base::account::Accounts;
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::quota::Pool;
 use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
 use ringkeep_base::sync::Mutex;
 use ringkeep_node as node;
@@ -157,8 +157,8 @@ pub struct GatewaySettings {
     pub clients_max: u32,
     /// Maximum number of clients from one IP address.
     pub clients_per_address_max: u32,
-    /// How long a connection may wait for room in its account, or read too slowly while that is more than half
-    /// full. It is closed then.
+    /// How long a connection may wait for room in its quota, or read too slowly while memory is
+    /// scarce. It is closed then.
     pub room_wait_max: Duration,
     /// Time limit for the TLS handshake and for authentication.
     pub handshake: Duration,
@@ -232,8 +232,8 @@ impl Shared {
         self.node.env().unix_ms()
     }
 
-    pub(super) fn accounts(&self) -> &Accounts {
-        self.node.accounts()
+    pub(super) fn pool(&self) -> &Arc<Pool> {
+        self.node.pool()
     }
 
     /// Fails if a member of the cluster was built without the commands of Redis.
@@ -390,7 +390,7 @@ impl Gateway {
             connections_per_address_max: settings.clients_per_address_max,
             ..Limits::default()
         });
-        let keyspace = Keyspace::new(node.store(), &shared.buckets, node.accounts().of_stranger());
+        let keyspace = Keyspace::new(node.store(), &shared.buckets, node.pool().of_stranger());
         let gateway = Self {
             shared,
             env,
@@ -505,7 +505,7 @@ async fn serve(shared: Arc<Shared>, env: Env, client: Client, keyspace: Keyspace
         // Without tokens and TLS, every client may read and write.
         None if shared.tokens.is_none() => (
             Either::Left(stream),
-            Some((AccessLevel::Writer, principal_at(Some(address)))),
+            Some((AccessLevel::Writer, principal_at(address))),
         ),
         None => (Either::Left(stream), None),
         Some(secure) => {

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use ringkeep::{Error, ErrorKind, Kind, Result, ScanOptions};
-use ringkeep_base::account::Expected;
-use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::quota::Expected;
 use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
+use tokio::task::coop::consume_budget;
 
 use super::command::{Running, argument, call_of};
 use super::eventual;
@@ -22,9 +22,9 @@ use super::session::Session;
 /// The most keys of a command that are handed to the bucket at once. It bounds the memory of their calls.
 const CHUNK_KEYS: usize = 1_024;
 /// Number of concurrent writes of an `MSET` that do not travel together.
-const WRITE_CONCURRENCY: usize = 64;
+const WRITE_CONCURRENCY: u32 = 64;
 /// The same for reads. Each value can have 8 MiB.
-const READ_CONCURRENCY: usize = 8;
+const READ_CONCURRENCY: u32 = 8;
 
 /// Runs a command on keys outside a transaction and a batch.
 pub(super) async fn run_request(
@@ -61,8 +61,9 @@ pub(super) async fn run_call(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<R
     match call.command {
         Command::MSet if call.arguments.len() % 2 == 1 => Ok(Reply::wrong_arity("mset")),
         Command::MGet => {
-            let read = || run_for_each_key(bucket, &call);
-            Box::pin(bucket.reply_in_room(call.arguments.len(), read)).await
+            let call = &*call;
+            let read = |limited| async move { run_for_each_key(&limited, call).await };
+            Box::pin(bucket.reply_in_room(Expected::Gathered(call.arguments.len()), read)).await
         }
         command if command == Command::MSet || has_several_keys => {
             Box::pin(run_for_each_key(bucket, &call)).await
@@ -159,8 +160,9 @@ async fn run(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<Reply> {
             .pop()
             .unwrap_or(Reply::Null)),
         Rules { ttl_ms, .. } => {
-            let run = || eventual::run(bucket, &call, ttl_ms);
-            Box::pin(bucket.reply_in_room(1, run)).await
+            let call = &*call;
+            let run = |limited| async move { eventual::run(&limited, call, ttl_ms).await };
+            Box::pin(bucket.reply_in_room(Expected::Replies(1), run)).await
         }
     }
 }
@@ -178,6 +180,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
         if calls.is_empty() {
             break;
         }
+        let is_whole_chunk = calls.len() == CHUNK_KEYS;
         let concurrency = match call.command {
             Command::MSet => {
                 // If a key occurs twice, the last value wins.
@@ -186,7 +189,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 calls.dedup_by(|later, first| later.key() == first.key());
                 WRITE_CONCURRENCY
             }
-            _ if call.writes() || budget::expects_large_result() => 1,
+            _ if call.writes() || bucket.reply_limit() == Some(u32::MAX) => 1,
             _ => READ_CONCURRENCY,
         };
         // `None` marks a call that has not run yet. `finish` runs it by itself.
@@ -205,21 +208,20 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             .map(|done| done.map(|done| done.map(|(reply, _)| reply)))
             .collect();
         changed |= done.iter().flatten().any(has_effect);
-        for reply in done.iter().flatten().flatten() {
-            budget::take(value_bytes(reply))?;
-        }
+        // The values of an `MGET` have one room together.
+        let share = bucket
+            .reply_limit()
+            .map(|all| bucket.limited(all / concurrency));
+        let share = share.as_ref().unwrap_or(bucket);
         let finish = |(call, done): (Call, Option<Result<Reply>>)| async move {
-            if let Some(done) = done {
-                return done;
+            match done {
+                Some(done) => done,
+                None => run(share, Cow::Owned(call)).await,
             }
-            // The values of an `MGET` have one room together.
-            let reply = budget::share(1, concurrency, run(bucket, Cow::Owned(call))).await?;
-            budget::take(value_bytes(&reply))?;
-            Ok(reply)
         };
         let mut replies = stream::iter(calls.into_iter().zip(done))
             .map(finish)
-            .buffered(concurrency);
+            .buffered(concurrency as usize);
         let mut failure = None;
         while let Some(reply) = replies.next().await {
             changed |= has_effect(&reply);
@@ -237,6 +239,12 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 Err(error) if call.command == Command::MSet => failure = failure.or(Some(error)),
                 Err(error) => return Err(error.maybe_applied_if(changed && call.writes())),
             }
+            if bucket
+                .reply_limit()
+                .is_some_and(|most| bytes > most as usize)
+            {
+                return Err(ringkeep_commands::replies_too_large());
+            }
             if bytes > bucket.reply_bytes_max() {
                 return Ok(Reply::error(format!(
                     "the values have more than {} bytes together",
@@ -246,6 +254,9 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
         }
         if let Some(error) = failure {
             return Err(error.maybe_applied_if(changed));
+        }
+        if is_whole_chunk {
+            tokio::task::yield_now().await;
         }
     }
     Ok(match call.command {
@@ -263,33 +274,31 @@ pub(super) fn dbsize(bucket: &Keyspace, _: &Request) -> Running {
     let bucket = bucket.clone();
     Running::work(async move {
         bucket.rules().await?;
-        bucket
-            .in_room(Expected::Pages, || count_keys(&bucket))
-            .await
+        bucket.in_room(bucket.pages(), count_keys).await
     })
 }
 
-async fn count_keys(bucket: &Keyspace) -> Result<Reply> {
+async fn count_keys(bucket: Keyspace) -> Result<Reply> {
     let mut scan = bucket.scan(ScanOptions::default()).with_collections();
     let mut count = 0;
     while scan.next().await?.is_some() {
         count += 1 + std::iter::from_fn(|| scan.buffered()).count();
-        budget::turn().await;
+        consume_budget().await;
     }
     Ok(Reply::count(count))
 }
 
 /// Deletes all keys of a bucket.
 pub(super) async fn clear(bucket: &Keyspace) -> Result<()> {
-    let has_begun = AtomicBool::new(false);
-    let clear = || async {
+    let has_begun = &AtomicBool::new(false);
+    let clear = |bucket: Keyspace| async move {
         // A second run only deletes the rest. `in_room` repeats only a run without effect, so hide the effect from it.
         bucket.clear(ScanOptions::default()).await.map_err(|error| {
             has_begun.fetch_or(error.maybe_applied(), Ordering::Relaxed);
             error.maybe_applied_if(false)
         })
     };
-    match bucket.in_room(Expected::Pages, clear).await {
+    match bucket.in_room(bucket.pages(), clear).await {
         Ok(_) => Ok(()),
         Err(error) => Err(error.maybe_applied_if(has_begun.load(Ordering::Relaxed))),
     }

@@ -4,10 +4,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use ringkeep::{Bucket, Error, ErrorKind, Kind, Result, Settings, Store};
-use ringkeep_base::account::{Account, Expected};
-use ringkeep_base::budget;
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::quota::{Expected, Quota};
 use ringkeep_commands::{Call, Calls, FoundValue, Replies};
+use tokio::task::coop::consume_budget;
 
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
@@ -16,8 +17,6 @@ use ringkeep_store::Replied;
 use super::cursors::Cursors;
 use super::reply::Reply;
 
-/// Maximum size of a reply, and of the values that one command or transaction reads.
-const REPLY_BYTES_MAX: usize = 64 << 20;
 /// The bucket in which the ports share their scripts.
 const BUCKET_SCRIPTS: &str = "redis-scripts";
 
@@ -35,8 +34,10 @@ pub struct Keyspace {
     store: Store,
     bucket: Bucket,
     databases: Arc<[Bucket]>,
-    /// The client's account.
-    pub(super) account: Arc<Account>,
+    /// The connection's quota.
+    pub(super) quota: Arc<Quota>,
+    /// Identifies the client.
+    pub(super) principal: u64,
     /// Cursors of running scans.
     pub(super) cursors: Arc<Cursors>,
 }
@@ -44,7 +45,7 @@ pub struct Keyspace {
 impl Keyspace {
     /// Creates the keyspace of database 0. If there are several, they are the port's own buckets.
     #[must_use]
-    pub(super) fn new(store: &Store, buckets: &[String], account: Arc<Account>) -> Self {
+    pub(super) fn new(store: &Store, buckets: &[String], quota: Arc<Quota>) -> Self {
         let databases: Arc<[_]> = buckets.iter().map(|name| store.bucket(name)).collect();
         let bucket = databases
             .first()
@@ -57,7 +58,8 @@ impl Keyspace {
             store: store.clone(),
             bucket,
             databases,
-            account,
+            quota,
+            principal: 0,
             cursors: Arc::new(Cursors::new(first)),
         }
     }
@@ -78,10 +80,25 @@ impl Keyspace {
         }
     }
 
-    /// Maximum size of a reply. The values and their encoding must both fit into the account. A reader can still
-    /// get two values of the largest size.
+    /// Maximum size of a reply.
     pub(super) fn reply_bytes_max(&self) -> usize {
-        REPLY_BYTES_MAX.min(self.account.bytes_max() / 5 * 2 + (64 << 10))
+        self.quota.gathered_bytes_max()
+    }
+
+    /// The reply to expect from a scan.
+    pub(super) fn pages(&self) -> Expected {
+        let partitions = self
+            .store
+            .topology()
+            .map_or(0, |topology| topology.partitions as usize);
+        Expected::Pages { partitions }
+    }
+
+    /// This keyspace for operations whose replies have a room of this size.
+    pub(super) fn limited(&self, bytes: u32) -> Self {
+        let mut limited = self.clone();
+        limited.bucket.limit_replies(bytes);
+        limited
     }
 
     /// Runs an operation with room for its results. It runs again if that was too small, so it must have no effect
@@ -89,38 +106,48 @@ impl Keyspace {
     pub(super) async fn in_room<T, F>(
         &self,
         expected: Expected,
-        mut operation: impl FnMut() -> F,
+        mut operation: impl FnMut(Self) -> F,
     ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        if budget::is_in_room() {
-            budget::turn().await;
-            return operation().await;
+        if self.reply_limit().is_some() {
+            consume_budget().await;
+            return operation(self.clone()).await;
         }
         let wait_max = self.settings().timeout();
-        self.account
-            .run_in_room(expected, wait_max, operation)
-            .await
+        let mut room = self.quota.first_room(expected, wait_max).await?;
+        loop {
+            match operation(self.limited(room.reply_bytes_max())).await {
+                Err(error) if error.exceeds_reply() && !room.is_largest() => {
+                    if error.maybe_applied() {
+                        return Err(self.quota.refuse().maybe_applied_if(true));
+                    }
+                    room = Box::pin(room.grow(wait_max)).await?;
+                }
+                ended => return ended,
+            }
+        }
     }
 
-    /// Like `in_room`, for an operation that reads this many keys and returns its reply.
+    /// Like `in_room`, for an operation that returns its reply.
     pub(super) async fn reply_in_room<F>(
         &self,
-        keys: usize,
-        operation: impl FnMut() -> F,
+        expected: Expected,
+        operation: impl FnMut(Self) -> F,
     ) -> Result<Reply>
     where
         F: Future<Output = Result<Reply>>,
     {
-        let mut reply = self.in_room(Expected::Replies(keys), operation).await?;
+        let mut reply = self.in_room(expected, operation).await?;
         self.charge(&mut reply);
         Ok(reply)
     }
 
     /// Runs a transaction in a room.
     pub(super) async fn run(&self, calls: Calls) -> Result<Replies> {
-        let run = || self.bucket.run(Calls::clone(&calls));
+        let calls = &calls;
+        let run = |limited: Self| async move { limited.bucket.run(Calls::clone(calls)).await };
         let mut replies = self.in_room(Expected::Replies(calls.len()), run).await?;
         for reply in &mut replies {
             self.charge(reply);
@@ -134,7 +161,7 @@ impl Keyspace {
         calls: &'a [Call],
     ) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
         Box::pin(async move {
-            let run = || async { Ok(self.bucket.run_together(calls).await) };
+            let run = |limited: Self| async move { Ok(limited.bucket.run_together(calls).await) };
             let ended = self.in_room(Expected::Replies(calls.len()), run).await;
             let mut results = ended.unwrap_or_else(|error| vec![Some(Err(error)); calls.len()]);
             for (reply, _) in results.iter_mut().flatten().flatten() {
@@ -148,10 +175,10 @@ impl Keyspace {
     fn charge(&self, reply: &mut Reply) {
         let bytes = reply.byte_len();
         // The charge for the request covers a tiny reply.
-        if bytes <= 2 * budget::ITEM_BYTES || budget::is_in_room() {
+        if bytes <= 2 * ITEM_BYTES || self.reply_limit().is_some() {
             return;
         }
-        let mut charge = Some(self.account.results());
+        let mut charge = Some(self.quota.results());
         // The first value carries the charge for the whole reply.
         reply.for_each_mut(&mut |part| {
             if let Reply::Bulk(value) | Reply::Value(FoundValue { value, .. }) = part

@@ -5,7 +5,7 @@
 use std::fmt;
 
 use bytes::{Buf, Bytes, BytesMut};
-use ringkeep_base::account::Account;
+use ringkeep_base::quota::Quota;
 pub use ringkeep_commands::number;
 use smallvec::SmallVec;
 
@@ -35,15 +35,15 @@ impl RequestLimits {
         bytes: 64 << 10,
     };
 
-    /// Limits with which a request and its input fit into an account.
+    /// Limits with which a request and its input fit into a quota.
     #[must_use]
-    pub fn of(account: &Account) -> Self {
+    pub fn of(quota: &Quota) -> Self {
         let most = Self::default();
-        let account_bytes = account.bytes_max();
+        let quota_bytes = quota.bytes_max();
         Self {
-            // One argument for each KiB of the account.
-            arguments: most.arguments.min(account_bytes >> 10),
-            bytes: most.bytes.min(account_bytes / 4),
+            // One argument for each KiB of the quota.
+            arguments: most.arguments.min(quota_bytes >> 10),
+            bytes: most.bytes.min(quota_bytes / 4),
             ..most
         }
     }

@@ -3,8 +3,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringkeep::{Result, ScanOptions};
-use ringkeep_base::account::Expected;
-use ringkeep_base::budget::{self, ITEM_BYTES};
+use ringkeep_base::capacity::ITEM_BYTES;
+use tokio::task::coop::consume_budget;
 
 use super::command::Running;
 use super::command::argument;
@@ -77,7 +77,10 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
         Ok(wanted) => wanted,
         Err(reply) => return Running::ended(reply),
     };
-    let start = match (cursor, keyspace.cursors.position(&keyspace.account, cursor)) {
+    let start = match (
+        cursor,
+        keyspace.cursors.position(keyspace.principal, cursor),
+    ) {
         (0, _) => Bytes::new(),
         (_, Some(after)) => next_key(&after),
         (_, None) => {
@@ -88,12 +91,12 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
     let keyspace = keyspace.clone();
     Running::work(async move {
         keyspace.rules().await?;
-        let read = || page(&keyspace, &wanted, cursor, start.clone());
-        keyspace.in_room(Expected::Pages, read).await
+        let read = |limited| page(limited, &wanted, cursor, start.clone());
+        keyspace.in_room(keyspace.pages(), read).await
     })
 }
 
-async fn page(keyspace: &Keyspace, wanted: &Wanted, cursor: u64, start: Bytes) -> Result<Reply> {
+async fn page(keyspace: Keyspace, wanted: &Wanted, cursor: u64, start: Bytes) -> Result<Reply> {
     let prefix = Bytes::copy_from_slice(glob::prefix(&wanted.pattern));
     let options = ScanOptions {
         prefix,
@@ -105,15 +108,14 @@ async fn page(keyspace: &Keyspace, wanted: &Wanted, cursor: u64, start: Bytes) -
     let mut keys = Vec::new();
     let mut last = Bytes::new();
     let mut seen = 0;
-    let mut charge = keyspace.account.results();
+    let mut charge = keyspace.quota.results();
     while charge.bytes() < PAGE_BYTES_MAX
         && let Some(item) = scan.next().await?
     {
         seen += 1;
         // Copy the key, because it shares its memory with a whole page of values.
         last = Bytes::copy_from_slice(&item.key);
-        budget::turn().await;
-        budget::work(last.len() * wanted.pattern.len());
+        consume_budget().await;
         let kind = item
             .entry
             .siblings()
@@ -130,14 +132,12 @@ async fn page(keyspace: &Keyspace, wanted: &Wanted, cursor: u64, start: Bytes) -
         }
     }
     let bytes = charge.bytes();
-    let now_ms = keyspace.unix_ms();
+
     let ended = seen < wanted.count && bytes < PAGE_BYTES_MAX;
     let next = if ended {
         0
     } else {
-        keyspace
-            .cursors
-            .note(&keyspace.account, last, cursor, now_ms)?
+        keyspace.cursors.note(keyspace.principal, last, cursor)
     };
     Ok(Reply::Array(vec![
         // The cursor carries the charge for the keys, as long as the reply exists.
@@ -154,12 +154,12 @@ pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
     }
     Running::work(async move {
         keyspace.rules().await?;
-        let read = || matching_keys(&keyspace, &pattern);
-        keyspace.in_room(Expected::Pages, read).await
+        let read = |limited| matching_keys(limited, &pattern);
+        keyspace.in_room(keyspace.pages(), read).await
     })
 }
 
-async fn matching_keys(keyspace: &Keyspace, pattern: &[u8]) -> Result<Reply> {
+async fn matching_keys(keyspace: Keyspace, pattern: &[u8]) -> Result<Reply> {
     let prefix = Bytes::copy_from_slice(glob::prefix(pattern));
     let mut scan = keyspace
         .scan(ScanOptions {
@@ -168,15 +168,14 @@ async fn matching_keys(keyspace: &Keyspace, pattern: &[u8]) -> Result<Reply> {
         })
         .with_collections();
     let mut keys = Vec::new();
-    let mut charge = keyspace.account.results();
+    let mut charge = keyspace.quota.results();
     // Copy each key, because it shares its memory with a whole page of values.
     while let Some(key) = scan
         .next()
         .await?
         .map(|item| Bytes::copy_from_slice(&item.key))
     {
-        budget::turn().await;
-        budget::work(key.len() * pattern.len());
+        consume_budget().await;
         if glob::matches(pattern, &key) {
             charge.set(charge.bytes() + ITEM_BYTES + key.len())?;
             keys.push(key);

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use ringkeep::{Error, ErrorKind};
-use ringkeep_base::account::Expected;
-use ringkeep_base::budget::{self, ITEM_BYTES};
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::quota::Expected;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::Call;
 use ringkeep_redis::{SCRIPT_BYTES_MAX, check_script, sha1_hex, split_script_reply};
+use tokio::task::coop::consume_budget;
 
 use super::channels;
 use super::command::argument;
@@ -49,13 +50,11 @@ impl Scripts {
 
     /// Remembers a script if it is valid. Returns its hash.
     fn load(&self, source: &[u8]) -> Result<String, Reply> {
-        budget::work(source.len());
         // An overlong script is not hashed in full. `check_script` refuses it.
         let hash = sha1_hex(source.get(..=SCRIPT_BYTES_MAX).unwrap_or(source));
         if self.get(hash.as_bytes()).is_some() {
             return Ok(hash);
         }
-        budget::work(64 * source.len());
         check_script(source)?;
         let known = &mut *self.0.lock();
         if known
@@ -82,7 +81,7 @@ impl Scripts {
     async fn fetch(&self, keyspace: &Keyspace, hash: &[u8]) -> Result<bool, Error> {
         if hash.len() == HASH_BYTES && self.get(hash).is_none() {
             let scripts = keyspace.scripts();
-            let get = || scripts.get(hash.to_ascii_lowercase()).into_future();
+            let get = |limited: Keyspace| limited.get(hash.to_ascii_lowercase()).into_future();
             match scripts.in_room(Expected::Replies(1), get).await {
                 // This computes the hash again, so a writer of the bucket cannot replace a script.
                 Ok(Some(source)) => {
@@ -99,7 +98,7 @@ impl Scripts {
     async fn exist(&self, keyspace: &Keyspace, hashes: &[Bytes]) -> Result<Reply, Error> {
         let mut replies = Vec::new();
         for hash in hashes {
-            budget::turn().await;
+            consume_budget().await;
             replies.push(Reply::Integer(self.fetch(keyspace, hash).await?.into()));
         }
         Ok(Reply::Array(replies))

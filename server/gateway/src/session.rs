@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use ringkeep_base::account::Account;
+use ringkeep_base::quota::Quota;
 
 use super::access::{Access, Certified};
 use super::channels::Subscriptions;
@@ -35,7 +35,7 @@ pub struct Session {
     pub(super) shared: Arc<Shared>,
     /// Protocol version of the replies.
     pub(super) version: Version,
-    access: Access,
+    pub(super) access: Access,
     certified: Certified,
     /// Whether to close the connection after the next reply.
     pub(super) ends: bool,
@@ -96,7 +96,7 @@ impl Session {
         self.shared
             .descriptions
             .lock()
-            .insert(self.id, (self.account().principal().id, line.clone()));
+            .insert(self.id, (self.access.principal, line.clone()));
         line
     }
 
@@ -117,9 +117,9 @@ impl Session {
             .is_some_and(|bucket| self.access.may_use(bucket))
     }
 
-    /// The account that the client's commands are charged to.
-    pub(super) fn account(&self) -> &Arc<Account> {
-        self.access.account()
+    /// The quota that the client's commands are charged to.
+    pub(super) fn quota(&self) -> &Arc<Quota> {
+        self.access.quota()
     }
 
     /// Finds the command of a request.
@@ -267,7 +267,7 @@ impl Session {
         self.transaction = Transaction::default();
         self.database = 0;
         self.subscriptions = Subscriptions::default();
-        // A stranger keeps its account, and with it the time limit for authentication.
+        // A stranger keeps its quota, and with it the time limit for authentication.
         if self.is_known() {
             match Access::first(&self.shared, self.certified) {
                 Ok(access) => self.access = access,
@@ -405,8 +405,7 @@ impl Session {
             (b"info", []) => Reply::Text(self.update_description()),
             (b"list", []) => {
                 let descriptions = self.shared.descriptions.lock();
-                let own = self.account().principal().id;
-                self.account().work(descriptions.len() * 16);
+                let own = self.access.principal;
                 Reply::Text(
                     descriptions
                         .values()

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use ringkeep::{Context, Result};
+use ringkeep_base::quota::Expected;
 
 use super::command::Running;
 use super::command::argument;
@@ -15,10 +16,14 @@ use super::request::Request;
 pub(super) fn read(bucket: &Keyspace, request: &Request) -> Running {
     let bucket = bucket.clone();
     let key = argument(request, 1);
-    Running::work(async move { bucket.reply_in_room(1, || siblings(&bucket, &key)).await })
+    Running::work(async move {
+        bucket
+            .reply_in_room(Expected::Replies(1), |limited| siblings(limited, &key))
+            .await
+    })
 }
 
-async fn siblings(bucket: &Keyspace, key: &Bytes) -> Result<Reply> {
+async fn siblings(bucket: Keyspace, key: &Bytes) -> Result<Reply> {
     let entry = bucket.read(key.clone()).await?;
     let values = entry
         .siblings()

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeep::Env;
-use ringkeep_base::account::Account;
 use ringkeep_base::env::poll_once;
+use ringkeep_base::quota::Quota;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
@@ -21,7 +21,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Socket {
     stream: Stream,
     env: Env,
-    account: Arc<Account>,
+    quota: Arc<Quota>,
     pub(super) input: Input,
     pub(super) output: Output,
     /// Whether the client may send more input.
@@ -31,23 +31,23 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    pub(super) fn new(stream: Stream, env: &Env, account: &Arc<Account>) -> Self {
+    pub(super) fn new(stream: Stream, env: &Env, quota: &Arc<Quota>) -> Self {
         Self {
             stream,
             env: env.clone(),
-            account: Arc::clone(account),
-            input: Input::new(account),
-            output: Output::new(account),
+            quota: Arc::clone(quota),
+            input: Input::new(quota),
+            output: Output::new(quota),
             expects_input: true,
             is_gone: false,
         }
     }
 
-    /// Moves the charges of the buffers to another account.
-    pub(super) fn charge_to(&mut self, account: &Arc<Account>) {
-        self.input.charge_to(account);
-        self.output.charge_to(account);
-        self.account = Arc::clone(account);
+    /// Moves the charges of the buffers to another quota.
+    pub(super) fn charge_to(&mut self, quota: &Arc<Quota>) {
+        self.input.charge_to(quota);
+        self.output.charge_to(quota);
+        self.quota = Arc::clone(quota);
     }
 
     /// Returns when at most `unsent_max` bytes of the output remain, when input has arrived if it `reads`, or when the
@@ -62,7 +62,7 @@ impl Socket {
         let output = &mut self.output;
         match exchange(&mut self.stream, input, output, unsent_max, reads).await {
             Ok(Some(0)) => self.expects_input = false,
-            Ok(received) => self.account.work(received.unwrap_or(0)),
+            Ok(_) => {}
             Err(_) => self.fail(),
         }
     }
@@ -116,7 +116,7 @@ impl Socket {
     fn fail(&mut self) {
         self.is_gone = true;
         self.expects_input = false;
-        self.output = Output::new(&self.account);
+        self.output = Output::new(&self.quota);
     }
 
     /// Sends the remaining output, and closes the sending side. Discards input meanwhile, because the client may read

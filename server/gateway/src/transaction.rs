@@ -6,10 +6,11 @@ use std::mem::take;
 
 use bytes::Bytes;
 use ringkeep::{Error, ErrorKind, Result};
-use ringkeep_base::account::Charge;
-use ringkeep_base::budget::{self, ITEM_BYTES, REQUEST_WORK};
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::quota::Charge;
 use ringkeep_commands::{Call, Calls, Expected, KEYS_MAX, Replies};
+use tokio::task::coop::consume_budget;
 
 use super::command::{Command, Run};
 use super::keys::shard_key;
@@ -208,7 +209,7 @@ pub(super) fn multi<'a>(
             Ok(rules) => (State::Open, rules.colocated, Reply::Ok),
             Err(error) => (State::Refused, false, Reply::from(error)),
         };
-        let charge = keyspace.account.input();
+        let charge = keyspace.quota.input();
         session.transaction.queue = Some(Queue {
             state,
             calls: Vec::new(),
@@ -269,7 +270,7 @@ async fn watch_all(
     }
     for key in keys {
         if !watched.contains_key(key) {
-            let mut charge = keyspace.account.input();
+            let mut charge = keyspace.quota.input();
             charge.set(2 * ITEM_BYTES + key.len())?;
             let read = [ringkeep_commands::Command::GetLatest.call([key.clone()])];
             let found = keyspace
@@ -323,7 +324,6 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         Ok(key) => key,
         Err(refusal) => return Ok(refusal),
     };
-    budget::work(queue.bytes);
     let mut calls: Vec<_> = watched
         .into_iter()
         .map(|(key, expected)| Call::check(key, expected))
@@ -331,7 +331,7 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     let check_count = calls.len();
     let mut sources = Vec::with_capacity(queue.calls.len());
     for queued in &queue.calls {
-        budget::turn().await;
+        consume_budget().await;
         scripts::prepare(session, keyspace, &queued.request).await?;
         let source = match queued.call(session, &key) {
             Some(Ok(call)) => {
@@ -356,7 +356,7 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         done => done?.into_iter().skip(check_count),
     };
     let mut replies = Vec::with_capacity(queue.calls.len());
-    let mut charge = keyspace.account.results();
+    let mut charge = keyspace.quota.results();
     for (Queued { command, request }, source) in queue.calls.iter().zip(sources) {
         let reply = match (source, command.run) {
             (ReplySource::Leader, Run::Script) => {
@@ -376,8 +376,7 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
             (ReplySource::Gateway, Run::Alone(run)) => run(session, keyspace, request).await,
             (ReplySource::Gateway, _) => Reply::Null,
         };
-        budget::turn().await;
-        budget::work(REQUEST_WORK + reply.byte_len());
+        consume_budget().await;
         let bytes = charge.bytes() + reply.byte_len();
         let most = keyspace.reply_bytes_max();
         let charged = if bytes > most {
@@ -402,13 +401,11 @@ mod tests {
     use super::*;
     use crate::command;
     use ringkeep::{Env, Settings};
-    use ringkeep_base::account::Accounts;
+    use ringkeep_base::quota::Pool;
 
     fn queue() -> Queue {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-        let charge = Accounts::new(&env, &Settings::default())
-            .of_stranger()
-            .input();
+        let charge = Pool::new(&env, &Settings::default()).of_stranger().input();
         Queue {
             state: State::Open,
             calls: Vec::new(),

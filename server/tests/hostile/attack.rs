@@ -168,7 +168,7 @@ async fn connect(address: &str, port: Port) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     if port != Port::Http {
         stream.write_all(b"AUTH reader\r\n").await.unwrap();
-        // The reply is an error if the account is used up.
+        // The reply is an error if the quota is used up.
         while stream.read_u8().await.is_ok_and(|byte| byte != b'\n') {}
     }
     stream

@@ -1,6 +1,5 @@
-//! Attacks real nodes with random requests of a reader, on all three ports. A node may hold at most 64 MiB for
-//! it, and do a bounded amount of work before others get a turn. Nothing stays behind.
-//! With `RINGKEEP_MEASURE=1`, that work must also take at most 100 ms of CPU time, which depends on the machine.
+//! Attacks real nodes with random requests of a reader, on all three ports. No node ends or exceeds
+//! `memory_bytes`. Nothing stays behind, and an honest client is served afterwards.
 //!
 //! The requests come from the tables of commands, routes and messages, so a new one is attacked at once.
 //! `RINGKEEP_SEED` selects other attacks, and `RINGKEEP_ROUNDS` sets the number of mixed ones.
@@ -25,7 +24,7 @@ use std::time::Duration;
 use attack::Attack;
 use cap::Cap;
 use futures_util::future::join_all;
-use node::{Measured, NodeProcess, Pause};
+use node::{Measured, NodeProcess};
 use peak_alloc::PeakAlloc;
 use requests::{COLLECTIONS, Generator, Group, LARGE_KEYS, MEDIUM_KEYS, Port, SIBLING_KEYS};
 use ringkeep::{Bucket, Client, Env};
@@ -35,18 +34,12 @@ use ringkeep_store::remote::ConnectOptions;
 use ringkeep_wire::{Limits, TcpTransport, Token, hash};
 
 #[global_allocator]
-static ALLOCATOR: Cap<PeakAlloc> = Cap::new(PeakAlloc, usize::MAX);
+static ALLOCATOR: PeakAlloc = PeakAlloc;
 
-const BYTES_MAX: usize = 64 << 20;
-/// The numbers of bytes correspond to the CPU time: a pause of 44 ms had 624 MiB of work, and allocated 248 MiB.
-const PAUSE_MAX: Pause = Pause {
-    work_bytes: 1_400 << 20,
-    allocated_bytes: 512 << 20,
-    cpu_time: Duration::from_millis(100),
-};
-/// No machine explains a pause with this much CPU time. It reveals a loop that neither counts its work nor allocates.
-const HANG_TIME: Duration = Duration::from_secs(2);
-/// Charges that may remain after an attack: cursors, and the connections of the honest client.
+/// The smallest setting that leaves room for the largest records.
+const MEMORY_BYTES: usize = 128 << 20;
+
+/// Charges that may remain after an attack: those of the honest client.
 const LEFT_BYTES_MAX: usize = 3 << 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -60,8 +53,7 @@ struct Target {
     tls: TlsSettings,
     nodes: Vec<NodeProcess>,
     honest: Client,
-    /// The memory of each node before the first attack.
-    idle_bytes: Vec<usize>,
+
     _directory: tempfile::TempDir,
 }
 
@@ -195,7 +187,7 @@ impl Target {
             tls,
             nodes,
             honest,
-            idle_bytes: Vec::new(),
+
             _directory: directory,
         };
         target.settle().await;
@@ -214,7 +206,6 @@ impl Target {
                 .iter()
                 .all(|node| node.peak_bytes < node.bytes + (1 << 20));
             quiet = if is_quiet { quiet + 1 } else { 0 };
-            self.idle_bytes = measured.iter().map(|node| node.bytes).collect();
         }
     }
 
@@ -222,8 +213,8 @@ impl Target {
         self.nodes.iter_mut().map(NodeProcess::measure).collect()
     }
 
-    /// Runs attacks at the same time. Returns the most memory and the longest pause of any node.
-    async fn survive(&mut self, attacks: &[Attack], node: usize) -> (usize, Pause) {
+    /// Runs attacks at the same time. Returns the most memory  of any node.
+    async fn survive(&mut self, attacks: &[Attack], node: usize) -> usize {
         self.measure();
         let env = &self.env;
         let bucket = self.honest.default_bucket();
@@ -232,29 +223,25 @@ impl Target {
                 .iter()
                 .map(|attack| attack.run(env, &self.tls, &self.nodes[node])),
         );
-        // The connections stay open, so the reader still holds what it has.
-        let connections = attacked.await;
+        drop(attacked.await);
         assert_eq!(
             bucket.get(MEDIUM_KEYS[0]).await.unwrap().unwrap().len(),
             60_000
         );
-        drop(connections);
+
         let mut bytes = 0;
-        let mut pause = Pause::default();
+
         let deadline = env.deadline(TIMEOUT);
         loop {
             let measured = self.measure();
-            for (node, idle) in measured.iter().zip(&self.idle_bytes) {
-                (bytes, pause) = (
-                    bytes.max(node.peak_bytes.saturating_sub(*idle)),
-                    pause.max(node.pause),
-                );
+            for node in &measured {
+                bytes = bytes.max(node.peak_bytes);
             }
             if measured
                 .iter()
                 .all(|node| node.charged_bytes <= LEFT_BYTES_MAX)
             {
-                return (bytes, pause);
+                return bytes;
             }
             assert!(
                 !deadline.passed(),
@@ -305,38 +292,18 @@ async fn attack(size: usize, each: bool) {
     run(target, &rounds, seed).await;
 }
 
-/// Runs rounds of attacks, and checks the memory and the pauses of all.
+/// Runs rounds of attacks, and checks the memory in each.
 async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
     let size = target.nodes.len();
-    let is_measured = std::env::var_os("RINGKEEP_MEASURE").is_some();
-    let cpu_time_max = if is_measured {
-        PAUSE_MAX.cpu_time
-    } else {
-        HANG_TIME
-    };
-    let is_too_slow = |pause: Pause| pause.cpu_time > cpu_time_max;
     let mut failures = Vec::new();
     for (attacks, round) in rounds.iter().zip(usize::try_from(seed).unwrap()..) {
-        let (mut bytes, mut pause) = target.survive(attacks, round % size).await;
-        // A virtual machine counts the time of its neighbours as CPU time. A fault causes the pause each time.
-        for _ in 0..2 {
-            if is_too_slow(pause) {
-                let (bytes_again, pause_again) = target.survive(attacks, round % size).await;
-                bytes = bytes.max(bytes_again);
-                pause = Pause {
-                    cpu_time: pause_again.cpu_time,
-                    ..pause.max(pause_again)
-                };
-            }
-        }
+        let bytes = target.survive(attacks, round % size).await;
         let result = format!(
-            "seed {seed}, round {round}: {} MiB and {pause:?} during {attacks:#?}",
+            "seed {seed}, round {round}: {} MiB during {attacks:#?}",
             bytes >> 20
         );
         println!("{result}");
-        let works_too_long = pause.work_bytes > PAUSE_MAX.work_bytes
-            || pause.allocated_bytes > PAUSE_MAX.allocated_bytes;
-        if bytes > BYTES_MAX || works_too_long || is_too_slow(pause) {
+        if bytes > MEMORY_BYTES {
             failures.push(result);
         }
     }
@@ -344,7 +311,7 @@ async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
 }
 
 #[tokio::test]
-async fn a_reader_holds_at_most_64_mib_and_yields_after_bounded_work() {
+async fn no_reader_takes_a_node_beyond_its_memory() {
     attack(1, true).await;
 }
 

@@ -1,5 +1,4 @@
 //! A node in a process of its own, so that its allocator counts nothing else. The process is this test binary.
-//! The node has one thread, on which a timer shows how long any other task would have to wait.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -27,28 +26,6 @@ pub(crate) struct Measured {
     pub(crate) bytes: usize,
     pub(crate) peak_bytes: usize,
     pub(crate) charged_bytes: usize,
-    pub(crate) pause: Pause,
-}
-
-/// The most that a node has done between two turns of a waiting task.
-#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
-pub(crate) struct Pause {
-    /// The work that the node counts itself: bytes that it has read, copied or compared.
-    pub(crate) work_bytes: usize,
-    /// This also shows work that the node fails to count.
-    pub(crate) allocated_bytes: usize,
-    /// This depends on the machine.
-    pub(crate) cpu_time: Duration,
-}
-
-impl Pause {
-    pub(crate) fn max(self, other: Self) -> Self {
-        Self {
-            work_bytes: self.work_bytes.max(other.work_bytes),
-            allocated_bytes: self.allocated_bytes.max(other.allocated_bytes),
-            cpu_time: self.cpu_time.max(other.cpu_time),
-        }
-    }
 }
 
 pub(crate) struct NodeProcess {
@@ -141,32 +118,12 @@ fn settings(path: PathBuf, seeds: Vec<String>) -> Settings {
         ..Settings::default()
     };
     (settings.timeouts.connect_ms, settings.timeouts.peer_ms) = (60_000, 20_000);
+    settings.memory_bytes = crate::MEMORY_BYTES as u64;
     // Large values are in tables and not cached, so each read allocates.
-    settings.memory_bytes = 16 << 20;
+    settings.storage.block_cache_bytes = 2 << 20;
     // Repair would add memory that belongs to no client.
     settings.repair.anti_entropy_interval_ms = 0;
     settings
-}
-
-fn cpu_time_of_thread() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap()
-}
-
-/// Asks for a turn again and again, and notes the longest pause before it gets one.
-async fn watch_pauses(node: Node, longest: Arc<Mutex<Pause>>) {
-    loop {
-        let work_before = node.accounts().work();
-        let allocated_before = ALLOCATOR.total_allocated();
-        let cpu_time_before = cpu_time_of_thread();
-        node.env().sleep(Duration::from_millis(1)).await;
-        let pause = Pause {
-            work_bytes: node.accounts().work().saturating_sub(work_before),
-            allocated_bytes: ALLOCATOR.total_allocated() - allocated_before,
-            cpu_time: cpu_time_of_thread() - cpu_time_before,
-        };
-        let mut longest = longest.lock();
-        *longest = longest.max(pause);
-    }
 }
 
 #[test]
@@ -183,7 +140,7 @@ fn serve() {
         seeds.split_terminator(',').map(str::to_owned).collect(),
     );
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
+        .worker_threads(2)
         .enable_all()
         .build()
         .unwrap();
@@ -208,8 +165,7 @@ fn serve() {
     let eventual = runtime.block_on(Gateway::open(&node, eventual)).unwrap();
     let gateway = runtime.block_on(Gateway::open(&node, redis)).unwrap();
     let page = page.unwrap();
-    let longest = Arc::default();
-    env.spawn(watch_pauses(node.clone(), Arc::clone(&longest)));
+
     println!(
         "{MARK}{} {} {} {}",
         node.address().unwrap(),
@@ -230,8 +186,7 @@ fn serve() {
         let measured = Measured {
             bytes: PeakAlloc.current_usage(),
             peak_bytes: PeakAlloc.peak_usage(),
-            charged_bytes: node.accounts().held(),
-            pause: std::mem::take(&mut longest.lock()),
+            charged_bytes: node.pool().held(),
         };
         PeakAlloc.reset_peak_usage();
         println!("{MARK}{}", serde_json::to_string(&measured).unwrap());

@@ -319,6 +319,7 @@ impl Generator {
                 key,
                 need,
                 timeout_ms,
+                ..
             } => {
                 (*route, *key, *need, *timeout_ms) = (
                     self.route("eventual"),
@@ -464,7 +465,7 @@ impl Generator {
         )
     }
 
-    /// Reads and scans of the largest records, on ports that fill the account together.
+    /// Reads and scans of the largest records, on ports that fill the quota together.
     pub(crate) fn attacks_on_large_records(&self) -> Vec<Vec<Attack>> {
         let epoch = self.topology.epoch;
         let need = RequestedLevel::Default;
@@ -481,6 +482,7 @@ impl Generator {
                 key,
                 need,
                 timeout_ms,
+                reply_bytes_max: u32::MAX,
             })
         };
         let scan = |bucket, after: &str| {

@@ -9,8 +9,8 @@ use super::Settings;
 const MIB: u64 = 1 << 20;
 /// The default of a node with a disk. A node without one takes no more than this for its work.
 const USUAL_BYTES: u64 = 512 * MIB;
-/// The smallest account in which the largest record and its copy in a reply find room.
-const ACCOUNT_BYTES_MIN: u64 = 40 * MIB;
+/// The smallest quota in which the largest record and its copy in a reply find room.
+const QUOTA_BYTES_MIN: u64 = 40 * MIB;
 /// The memory of a replica of a strong shard that is in use, without its backlog.
 const SHARD_BYTES: u64 = 3_000;
 /// More shards than all buckets together can have.
@@ -25,12 +25,16 @@ pub struct MemoryShares {
     pub memtable: u64,
     /// The keys and values of a node without a disk. They take the place of the cache and the memtables.
     pub data: u64,
-    /// The accounts of all clients together.
-    pub accounts: u64,
-    /// The account of one client that may write.
-    pub writer: u64,
-    /// The account of one client that may only read.
-    pub reader: u64,
+    /// The requests and replies of all connections together.
+    pub ports: u64,
+    /// Those of one connection.
+    pub connection: u64,
+    /// The sessions of other processes that watch keys or subscribe to channels.
+    pub feeds: u64,
+    /// The places of those who wait for locks, jobs and elements.
+    pub waiters: u64,
+    /// The elements of collections that one command holds while it runs.
+    pub command: u64,
     /// The keys with pending hints.
     pub hints: u64,
     /// The outcomes of recent writes.
@@ -93,9 +97,11 @@ impl Settings {
             },
             // All but ten sixteenths: the place of the cache (2) and of four memtables (4), and all beyond `work`.
             data: total - 10 * sixteenth,
-            accounts: (6 * sixteenth).max(ACCOUNT_BYTES_MIN + 4 * MIB),
-            writer: (4 * sixteenth).max(ACCOUNT_BYTES_MIN),
-            reader: ACCOUNT_BYTES_MIN,
+            ports: (6 * sixteenth).max(QUOTA_BYTES_MIN + 4 * MIB),
+            connection: (4 * sixteenth).max(QUOTA_BYTES_MIN),
+            feeds: (2 * sixteenth).max(20 * MIB),
+            waiters: sixteenth.max(8 * MIB),
+            command: (3 * sixteenth).max(32 * MIB),
             hints: sixteenth.max(MIB),
             outcomes: (sixteenth / 4).max(MIB),
             backlogs: sixteenth.max(4 * MIB),
@@ -247,7 +253,7 @@ mod tests {
                 }
                 .memory()
             };
-            let work = |one: MemoryShares| one.accounts + one.hints + one.outcomes + one.peer;
+            let work = |one: MemoryShares| one.ports + one.hints + one.outcomes + one.peer;
             let disk = shares(Some("data".into()));
             let none = shares(None);
             assert!(work(disk) + disk.block_cache + 4 * disk.memtable < memory_bytes);

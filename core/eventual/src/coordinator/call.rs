@@ -76,9 +76,7 @@ pub(super) struct CallState<T, C> {
     newest_epoch: Epoch,
     /// The latest clock of a member that refused the record as too old.
     newest_clock: Time,
-    /// The error of a member whose reply exceeded the memory that was reserved for it. If the call fails, it reports this
-    /// error, so that the port repeats the request with more.
-    no_room: Option<Error>,
+
     /// The channel for the result. `None` after it was sent.
     finish: Option<oneshot::Sender<Result<Replies<T>>>>,
     /// Released with the result.
@@ -102,7 +100,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
             replies,
             newest_epoch,
             newest_clock: Time::default(),
-            no_room: None,
+
             finish: Some(sender),
             permit: None,
         };
@@ -172,9 +170,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
     pub(super) fn failed(&self, node: NodeNumber, error: &Error, reported: Epoch) -> Nodes {
         let mut state = self.state.lock();
         state.newest_epoch = state.newest_epoch.max(reported);
-        if error.needed_room().is_some() {
-            state.no_room = Some(error.clone());
-        }
+
         let progress = state.tally.failed(node, error);
         state.advance(progress);
         self.failure.notify_one();
@@ -218,7 +214,7 @@ impl<T, C: Count> CallState<T, C> {
         let result = match progress {
             Progress::Wait => return,
             Progress::Done => Ok(std::mem::take(&mut self.replies)),
-            Progress::Impossible => Err(self.no_room.take().unwrap_or_else(|| self.tally.error())),
+            Progress::Impossible => Err(self.tally.error()),
         };
         if let Some(finish) = self.finish.take() {
             // The caller may have given up.

@@ -14,7 +14,6 @@ use super::read_repair::Merged;
 use super::tally::{Count, Progress, Tally};
 use super::{Coordinator, KeyReplicas, refusal, reported_epoch};
 use crate::replica::CopyRole;
-use ringkeep_base::budget;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
@@ -216,7 +215,7 @@ impl Coordinator {
                         .read(replicas.copy, request.bucket, &request.key)?
                 }
             };
-        budget::take(found.as_ref().map_or(0, Bytes::len))?;
+        request.check_reply(found.as_ref().map_or(0, Bytes::len))?;
         if let Some(lsn) = self
             .context
             .replica
@@ -329,23 +328,22 @@ impl Coordinator {
             }
             let (record, read_at) = match self.fetch_full(replicas, request, *node).await {
                 Ok(fetched) => fetched,
-                Err(error) if error.needed_room().is_some() => return Err(error),
+
                 Err(reason) => return Err(not_readable(requirement, &digests, *node, &reason)),
             };
             captured = captured.min(read_at);
             if let Some(bytes) = &record {
-                budget::take(bytes.len())?;
+                request.check_reply(bytes.len())?;
                 merged = merged.merge(&encoding::decode(bytes)?);
             }
             let their_hash = record.map(|bytes| encoding::hash_of(&bytes)).transpose()?;
             held.push((*node, their_hash));
         }
         let hash = merged.hash();
-        budget::take(encoding::encoded_len(&merged))?;
+        request.check_reply(encoding::encoded_len(&merged))?;
         let record = encoding::encode(&merged);
         let merged = Merged {
-            // The repair of a slow owner can go on after the read.
-            record: budget::outlive(record.clone()),
+            record: record.clone(),
             captured,
             pending,
         };

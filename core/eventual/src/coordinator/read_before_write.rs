@@ -52,6 +52,7 @@ impl Coordinator {
             replicas.settings().r
         };
         let read = ReadRequest {
+            reply_bytes_max: u32::MAX,
             bucket: request.bucket,
             key: request.key.clone(),
             level,

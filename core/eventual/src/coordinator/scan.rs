@@ -14,7 +14,6 @@ use super::tally::{Count, Coverage};
 use super::{Coordinator, KeyReplicas, no_such_bucket};
 use crate::replica::{CopySet, PageQuery};
 use ringkeep_base::CollectMap;
-use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
 use ringkeep_base::planted;
@@ -39,7 +38,7 @@ struct Listed {
 type Lists = BTreeMap<NodeNumber, Listed>;
 
 impl Coordinator {
-    /// Coordinates one page of a scan. In a client's page, the last record may be left out, and is empty then.
+    /// Coordinates one page of a scan. The last record may be left out, and is empty then.
     ///
     /// # Errors
     /// `QuorumUnavailable` when some partition's level cannot be met, `Timeout`, …
@@ -95,8 +94,8 @@ impl Coordinator {
             ..request.clone()
         };
         let members = topology.members.len();
-        let list_bytes = budget::page_bytes(&self.context.settings, members);
-        budget::take(list_bytes as usize * (members - 1)).map_err(plain)?;
+        let list_bytes = request.list_bytes(&self.context.settings, members);
+
         let mut lists = Lists::new();
         if !self.context.may_lack_writes(request.bucket) {
             let alone = members == 1;
@@ -145,6 +144,7 @@ impl Coordinator {
         for keys in differing.chunks(REPAIR_CONCURRENCY) {
             let reads = keys.iter().map(async |key| -> Result<_> {
                 let read = ReadRequest {
+                    reply_bytes_max: request.reply_bytes_max.unwrap_or(u32::MAX),
                     bucket: request.bucket,
                     key: key.clone(),
                     level: request.level,

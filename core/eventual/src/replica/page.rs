@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::copies::{CopyId, CopyRole, CopyState};
 use super::merkle::Region;
 use super::store::Replica;
-use ringkeep_base::budget::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::{RecordHash, encoding};
@@ -159,7 +158,8 @@ impl Replica {
         is_whole: impl Fn() -> bool,
     ) -> Result<ReplicaPage> {
         for _ in 0..LISTINGS_MAX {
-            let listing = PageListing::new(self, query);
+            let mut listing = PageListing::new(self, query);
+            listing.record_bytes_max = query.bytes_max;
             // The listing notices damage from now on, so check for earlier damage here.
             if !is_whole() {
                 break;
@@ -173,13 +173,6 @@ impl Replica {
     }
 
     async fn read_in_pieces(self: &Arc<Self>, mut listing: PageListing) -> Result<ReplicaPage> {
-        budget::take(
-            listing
-                .sources
-                .iter()
-                .map(|one| CURSOR_BYTES + one.from.len() + one.to.len())
-                .sum(),
-        )?;
         loop {
             let read = move |replica: &Self| {
                 let ended = listing.read(replica, PIECE_ITEMS)?;
@@ -191,7 +184,6 @@ impl Replica {
                 return listing.finish(self);
             }
             tokio::task::yield_now().await;
-            budget::turn().await;
         }
     }
 }
@@ -203,11 +195,10 @@ fn replaced() -> Error {
     )
 }
 
-/// The work of one search in the engine. Even if it finds nothing, it may read a block of each run.
-const SEEK_WORK: usize = 256 << 10;
-
 /// A page while it is read. Each copy has its keys in order, and the page merges them.
 struct PageListing {
+    /// A larger record is left out, and ends the page. Otherwise the coordinator of a scan would hold one of each member.
+    record_bytes_max: usize,
     copies: Vec<(CopyId, CopyState)>,
     sources: Vec<Source>,
     /// How many sources are in `keys`.
@@ -263,6 +254,7 @@ impl PageListing {
             sources: copies.iter().filter_map(source).collect(),
             copies,
             opened: 0,
+            record_bytes_max: usize::MAX,
             keys: NextKeys::default(),
             items_max: query.items_max,
             bytes_max: query.bytes_max,
@@ -271,12 +263,11 @@ impl PageListing {
         }
     }
 
-    /// Reads about this many keys. Returns whether the page is complete. Only `page_in_pieces` passes `PIECE_ITEMS`.
-    /// The read then also stops when the client's turn is over.
+    /// Reads about this many keys. Returns whether the page is complete.
     fn read(&mut self, replica: &Replica, keys_max: usize) -> Result<bool> {
         let mut keys = 0;
         while let Some(source) = self.sources.get_mut(self.opened) {
-            if keys >= keys_max || keys > 0 && keys_max == PIECE_ITEMS && budget::is_turn_over() {
+            if keys >= keys_max {
                 return Ok(false);
             }
             if let Some(key) = source.next_key(replica)? {
@@ -314,7 +305,7 @@ impl PageListing {
                 ..
             } = parts;
             // `next_key` has taken a small record from the budget. A large one is read only now.
-            let is_in_budget = record.is_some();
+
             let record = match record {
                 None => replica
                     .engine
@@ -323,11 +314,9 @@ impl PageListing {
             };
             // `None` if the record was deleted meanwhile.
             if let Some(mut record) = record {
-                let is_left_out = budget::is_left_out(record.len(), self.bytes_max);
+                let is_left_out = record.len() > self.record_bytes_max;
                 if is_left_out {
                     record = Bytes::new();
-                } else if !is_in_budget {
-                    budget::take(record.len())?;
                 }
                 self.bytes += key.len() + record.len();
                 self.page.items.push(ReplicaItem {
@@ -342,9 +331,6 @@ impl PageListing {
                 }
             }
             keys += 1;
-            if keys_max == PIECE_ITEMS && budget::is_turn_over() {
-                return Ok(false);
-            }
         }
         Ok(true)
     }
@@ -490,10 +476,8 @@ impl Source {
             if let Some((last, _)) = page.items.last() {
                 self.from = after(last);
             }
-            budget::work(SEEK_WORK);
             self.exhausted = !page.more || page.items.is_empty();
             for (key, record) in page.items {
-                budget::take(ITEM_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len))?;
                 self.items.push_back((split_data_key(&key)?, record));
             }
         }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::copies::CopyId;
 use super::store::Replica;
-use ringkeep_base::budget::{self, Aside};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 
@@ -30,16 +29,12 @@ impl Replica {
         if !self.engine.is_slow() || self.read_cached(copy, bucket, key).is_some() {
             return;
         }
-        // A client that holds much of its account gets no other thread.
-        let Some(aside) = Aside::permit() else {
-            return;
-        };
+
         let replica = Arc::clone(self);
         let key = key.clone();
         // An error here appears again when the record is read.
-        let read = move || aside.run(|| drop(replica.read(copy, bucket, &key)));
+        let read = move || drop(replica.read(copy, bucket, &key));
         let _read = Box::pin(self.on_reading_thread(read)).await;
-        budget::turn().await;
     }
 
     /// Runs a large read, such as a page of a scan, on another thread while the disk is slow.
@@ -53,12 +48,10 @@ impl Replica {
         if !self.engine.is_slow() {
             return read(self);
         }
-        let Some(aside) = Aside::permit() else {
-            return read(self);
-        };
+
         let replica = Arc::clone(self);
         let ended = || Err(Error::new(ErrorKind::Closed, "the runtime has ended"));
-        Box::pin(self.on_reading_thread(move || aside.run(|| read(&replica))))
+        Box::pin(self.on_reading_thread(move || read(&replica)))
             .await
             .unwrap_or_else(ended)
     }

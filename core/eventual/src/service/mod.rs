@@ -13,7 +13,6 @@ use bytes::Bytes;
 use crate::Context;
 use crate::repair::{Delivery, Exchange, GcParticipant, HandoffScheduler};
 use crate::replica::{CopyId, CopyRole, Refusal, Replica};
-use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Dot, Time};
 use ringkeep_base::settings::Durability;
@@ -232,10 +231,7 @@ impl ReplicaService {
         // The capture time must be earlier than the read, however long this thread is paused in between.
         let now = replica.clock.now();
         let response = match replica.read(copy, route.bucket, key)? {
-            record if full => {
-                budget::take(record.as_ref().map_or(0, Bytes::len))?;
-                Response::Record { record, now }
-            }
+            record if full => Response::Record { record, now },
             record => {
                 let hash = record
                     .map(|bytes| encoding::hash_of(&bytes))

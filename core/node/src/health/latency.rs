@@ -85,7 +85,7 @@ pub(crate) struct Latencies {
 
 /// Whether the port runs a request again in a larger room. Only that run is measured.
 pub(crate) fn lacks_room<T>(result: &Result<T>) -> bool {
-    matches!(result, Err(error) if error.needed_room().is_some())
+    matches!(result, Err(error) if error.exceeds_reply())
 }
 
 impl Latencies {

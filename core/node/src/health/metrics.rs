@@ -72,7 +72,7 @@ impl NodeCore {
             ),
             (
                 "requests_refused_overloaded".to_owned(),
-                gauge(self.accounts.refused()),
+                gauge(self.pool.refused()),
             ),
             ("clock_lead_ms".to_owned(), gauge(self.clock.lead_ms())),
             (

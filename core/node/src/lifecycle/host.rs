@@ -8,9 +8,9 @@ use crate::life::{SetAside, SharedLife};
 use crate::notice;
 use crate::topology::own_address;
 use ringkeep_archive::{Archive, Objects, open_objects};
-use ringkeep_base::account::Accounts;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::Result;
+use ringkeep_base::quota::Pool;
 use ringkeep_base::settings::{Settings, check_bound};
 use ringkeep_base::trusted::TrustedClock;
 use ringkeep_peers::Peers;
@@ -26,7 +26,7 @@ pub(crate) struct Host {
     pub(crate) settings: Settings,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) clock: Arc<TrustedClock>,
-    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) pool: Arc<Pool>,
     pub(crate) archive: Option<Arc<Archive>>,
     pub(crate) set_aside: Arc<SetAside>,
     pub(crate) life: Arc<SharedLife>,
@@ -79,7 +79,7 @@ impl Host {
         }
         let life = SharedLife::new(&env, &settings, address.as_deref());
         let address = Arc::new(address.map_or_else(OnceLock::new, OnceLock::from));
-        let accounts = Accounts::new(&env, &settings);
+        let pool = Pool::new(&env, &settings);
         let bound = listener.as_ref().map(|port| port.address());
         Ok((
             Self {
@@ -87,7 +87,7 @@ impl Host {
                 settings,
                 transport,
                 clock,
-                accounts,
+                pool,
                 archive,
                 set_aside,
                 life,

@@ -331,7 +331,7 @@ fn compose(
         latencies: Latencies::new(Arc::clone(&topology), slow, &throttle),
         checks,
         throttle,
-        accounts: Arc::clone(&host.accounts),
+        pool: Arc::clone(&host.pool),
         env: context.env,
         settings: context.settings,
         engine: context.engine,
@@ -422,7 +422,7 @@ fn reach(
         check,
         Some(Arc::new(Service {
             core: weak.clone(),
-            accounts: None,
+            pool: None,
         })),
         ringkeep_wire::Limits::of(settings),
         Duration::from_millis(settings.timeouts.connect_ms),

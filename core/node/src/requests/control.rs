@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::service::closed;
 use crate::NodeCore;
 use crate::archive::is_permanent;
-use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_membership::state::ADDRESS_BYTES_MAX;
@@ -21,8 +20,6 @@ use ringkeep_wire::{Connection, Role};
 /// With more requests in flight on its connection, a long poll does not wait. It is answered
 /// at once, and the reader asks again.
 const WAITING_MAX: u32 = 256;
-/// The work of a client's request, in bytes. The status and the topology visit every partition.
-const CONTROL_WORK: usize = 128 << 10;
 
 /// Removes details from events for a token that is limited to some buckets. Those can name other buckets.
 fn without_buckets(mut reply: Kind) -> Kind {
@@ -64,8 +61,6 @@ impl NodeCore {
         ) {
             self.handshakes.check_former(hello)?;
         }
-        budget::turn().await;
-        budget::work(CONTROL_WORK);
         let reply = match kind {
             Kind::Prepare(_) | Kind::Accept(_) | Kind::GossipDelta(_) if !from_member => {
                 Err(Error::new(
@@ -114,11 +109,7 @@ impl NodeCore {
             }
             _ => Err(Error::invalid("a reply where a request was expected")),
         };
-        match reply {
-            // The port repeats the request with more room.
-            Err(error) if error.needed_room().is_some() => Err(error),
-            reply => Ok(control::encode(reply.unwrap_or_else(Kind::Error))),
-        }
+        Ok(control::encode(reply.unwrap_or_else(Kind::Error)))
     }
 
     async fn answer_status(&self, status: control::AskStatus) -> Result<Kind> {

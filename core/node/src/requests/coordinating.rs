@@ -313,6 +313,7 @@ impl NodeCore {
         route: Route,
         key: Bytes,
         need: ringkeep_ring::RequestedLevel,
+        reply_bytes_max: u32,
         deadline: Deadline,
         from_member: bool,
     ) -> Result<Response> {
@@ -334,6 +335,7 @@ impl NodeCore {
             });
         }
         let request = ReadRequest {
+            reply_bytes_max,
             bucket: route.bucket,
             key,
             level: level_of(need, bucket.r)?,
@@ -401,6 +403,7 @@ impl NodeCore {
             }
         };
         let scan = ScanRequest {
+            reply_bytes_max: Some(request.bytes_max),
             bucket,
             after,
             inclusive,
@@ -439,6 +442,7 @@ impl NodeCore {
             trace,
             ..
         } = *request;
+        let reply_bytes_max = request.reply_bytes_max.unwrap_or(u32::MAX);
         if self.topology.is_strong(bucket) {
             let mut page = self.scan_strong(request).await?;
             if let Some((key, found)) = page
@@ -454,6 +458,10 @@ impl NodeCore {
                     deadline,
                     trace,
                 );
+                let get = TransactRequest {
+                    reply_bytes_max,
+                    ..get
+                };
                 if let Some(read) = Box::pin(self.route(&get))
                     .await?
                     .only()?
@@ -472,6 +480,7 @@ impl NodeCore {
             .filter(|(_, record)| record.clock.is_empty())
         {
             let read = ReadRequest {
+                reply_bytes_max,
                 bucket,
                 key: key.clone(),
                 level,

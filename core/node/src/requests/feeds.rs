@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::NodeCore;
-use ringkeep_base::budget;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Epoch;
+use ringkeep_engines::Subscriber;
 use ringkeep_ring::Topology;
 use ringkeep_wire::feed::{FeedAction, FeedPage, FeedRequest};
 use ringkeep_wire::strong::Update;
@@ -23,21 +23,25 @@ impl NodeCore {
         peer: &Connection,
     ) -> Result<FeedPage> {
         self.handshakes.check_former(peer.hello())?;
-        budget::turn().await;
         if peer.hello().role != Role::Client && self.serving()?.number != request.member {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,
                 "another member has this address now",
             ));
         }
-        self.feed_anywhere(request, self.env.deadline(self.settings.timeout()))
-            .await
+        self.feed_anywhere(
+            request,
+            Subscriber::Remote,
+            self.env.deadline(self.settings.timeout()),
+        )
+        .await
     }
 
     /// Runs a request at its member, which may be this node.
     pub(crate) async fn feed_anywhere(
         &self,
         request: FeedRequest,
+        subscriber: Subscriber,
         deadline: Deadline,
     ) -> Result<FeedPage> {
         // Closing the node does not wait for polls.
@@ -56,10 +60,10 @@ impl NodeCore {
                 topics,
             } => {
                 if opens {
-                    self.sessions.open(bucket, session)?;
+                    self.sessions.open(bucket, (subscriber, session))?;
                 }
                 self.sessions
-                    .follow(bucket, session, revision, &topics)
+                    .follow(bucket, (subscriber, session), revision, &topics)
                     .map(|()| FeedPage::default())
             }
             FeedAction::Poll { session, wait_ms } => {
@@ -70,7 +74,10 @@ impl NodeCore {
                 let changed =
                     topologies.wait(|now| now.as_deref().is_some_and(is_newer).then_some(()));
                 let wait = Duration::from_millis(wait_ms.into());
-                let page = self.sessions.poll(bucket, session, wait, changed).await?;
+                let page = self
+                    .sessions
+                    .poll(bucket, (subscriber, session), wait, changed)
+                    .await?;
                 Ok(FeedPage {
                     epoch: self.newest_epoch(),
                     now: self.env.time(),

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use ringkeep_commands::{Outcome, Reply};
 
 use crate::NodeCore;
-use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, TraceId};
@@ -42,7 +42,6 @@ impl NodeCore {
         } else {
             None
         };
-        budget::turn().await;
         // This may read the disk, so it leaves an event loop's thread first.
         tokio::task::yield_now().await;
         let topology = self.topology.current().ok_or_else(no_cluster)?;
@@ -139,8 +138,7 @@ impl NodeCore {
             asked.push(ask(*node));
         }
         let answers = join_all(asked).await;
-        // Many requests may have waited, and each reads a record now.
-        budget::turn().await;
+
         let mut replies = Vec::new();
         for (node, answer) in nodes.into_iter().zip(answers) {
             let held = match answer {
@@ -209,7 +207,7 @@ impl NodeCore {
         let r = u32::try_from(majority(owners.unwrap_or_default())).unwrap_or(u32::MAX);
         let read = async {
             let topology = topology.ok_or_else(no_cluster)?;
-            let get = [Command::GetLatest.call([request.key.clone()])];
+            let get = [Command::Exists.call([request.key.clone()])];
             let get = TransactRequest::on_keys(
                 &topology,
                 request.bucket,
@@ -221,13 +219,15 @@ impl NodeCore {
         };
         match read.await {
             Ok(read) => {
-                let outcome = match read.outcome.into_found() {
-                    Some(_) => ReadOutcome::Value,
-                    None => ReadOutcome::Absent,
+                let outcome = match read.outcome {
+                    Outcome::Done { replies, .. } if replies[..] == [Reply::Integer(1)] => {
+                        ReadOutcome::Value
+                    }
+                    _ => ReadOutcome::Absent,
                 };
                 Ok((Some(read.leader), read_answer(r, outcome)))
             }
-            Err(error) if error.needed_room().is_some() => Err(error),
+
             Err(error) => {
                 let outcome = ReadOutcome::Unavailable(error.message().to_owned());
                 Ok((None, read_answer(r, outcome)))

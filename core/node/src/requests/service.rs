@@ -3,14 +3,14 @@
 
 use std::sync::{Arc, Weak};
 
+use ringkeep_wire::Handled;
 use tracing::{Instrument, Span, debug_span};
 
 use crate::NodeCore;
-use ringkeep_base::account::Accounts;
-use ringkeep_base::budget;
-use ringkeep_base::env::{BoxFuture, Deadline};
+use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, TraceId};
+use ringkeep_base::quota::Pool;
 use ringkeep_causality::encoding;
 use ringkeep_engines::PAGE_BYTES_MAX;
 use ringkeep_eventual::service::ReplicaService;
@@ -23,7 +23,7 @@ use ringkeep_wire::{Connection, Grant, Handler, Hello, PageItem, Request, Respon
 pub(crate) struct Service {
     pub(crate) core: Weak<NodeCore>,
     /// `None` for connections that this node has opened.
-    pub(crate) accounts: Option<Arc<Accounts>>,
+    pub(crate) pool: Option<Arc<Pool>>,
 }
 
 impl Service {
@@ -31,30 +31,28 @@ impl Service {
     pub(crate) fn of(core: &Arc<NodeCore>) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::downgrade(core),
-            accounts: Some(Arc::clone(&core.accounts)),
+            pool: Some(Arc::clone(&core.pool)),
         })
     }
 }
 
 impl Handler for Service {
-    fn handle(&self, peer: &Arc<Connection>, mut request: Request) -> BoxFuture<'static, Response> {
+    fn handle(&self, peer: &Arc<Connection>, mut request: Request) -> Handled {
         let Some(core) = self.core.upgrade() else {
-            return Box::pin(std::future::ready(Response::Failed(closed())));
+            return Handled::Now(Response::Failed(closed()));
         };
         if let Request::Confirm(terms) = &request {
             let confirmed = core.confirm(terms, peer.hello());
-            return Box::pin(async move {
-                confirmed.map_or_else(Response::Failed, Response::Confirmed)
-            });
+            return Handled::Now(confirmed.map_or_else(Response::Failed, Response::Confirmed));
         }
         let peer = Arc::clone(peer);
         let span = span_of(&mut request, &peer);
         // The most frequent kinds of requests have their own, smaller futures.
         if let Request::Write { .. } = request {
-            return core.take_write(request, &peer, span);
+            return Handled::Later(core.take_write(request, &peer, span));
         }
         if let Request::Replicate { epoch, updates } = request {
-            return Box::pin(async move {
+            return Handled::later(async move {
                 let answers = core.follow(epoch, &updates, peer.hello()).await;
                 answers.map_or_else(Response::Failed, Response::Replicated)
             });
@@ -83,8 +81,13 @@ impl Handler for Service {
         boxed(answer, span)
     }
 
-    fn accounts(&self) -> Option<&Arc<Accounts>> {
-        self.accounts.as_ref()
+    fn partitions(&self) -> usize {
+        let topology = self.core.upgrade().and_then(|core| core.topology.current());
+        topology.map_or(0, |topology| topology.partitions as usize)
+    }
+
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        self.pool.as_ref()
     }
 
     fn greet(&self, theirs: &Hello) -> Result<Hello> {
@@ -140,14 +143,11 @@ impl Handler for Service {
 }
 
 /// Boxes the future of a request. Without a span, it is small enough for the allocator's fast path.
-fn boxed(
-    answer: impl Future<Output = Response> + Send + 'static,
-    span: Span,
-) -> BoxFuture<'static, Response> {
+fn boxed(answer: impl Future<Output = Response> + Send + 'static, span: Span) -> Handled {
     if span.is_disabled() {
-        Box::pin(answer)
+        Handled::later(answer)
     } else {
-        Box::pin(answer.instrument(span))
+        Handled::later(answer.instrument(span))
     }
 }
 
@@ -255,12 +255,14 @@ impl NodeCore {
                 key,
                 need,
                 timeout_ms,
+                reply_bytes_max,
             } => {
                 let _guard = self.gate.enter()?;
                 Box::pin(self.coordinate_read(
                     route,
                     key,
                     need,
+                    reply_bytes_max,
                     self.limit(timeout_ms),
                     from_member,
                 ))
@@ -304,7 +306,7 @@ pub(super) fn scan_response(
             more = true;
             break;
         }
-        budget::take(length)?;
+
         let content = encoding::encode(&record);
         bytes += key.len() + length;
         let partition = topology.partition_of(bucket, &key);

@@ -13,7 +13,6 @@ use ringkeep_wire::strong::Updated;
 use crate::NodeCore;
 use crate::health::{Operation, Served};
 use crate::lifecycle::Serving;
-use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
@@ -211,8 +210,7 @@ impl NodeCore {
         key: &[u8],
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
-        // The reads of clients must fit into their rooms.
-        if !(bucket.local_reads || has_one_owner(topology, bucket)) || budget::client().is_some() {
+        if !(bucket.local_reads || has_one_owner(topology, bucket)) {
             return None;
         }
         let _guard = self.gate.enter().ok()?;
@@ -623,7 +621,7 @@ impl NodeCore {
             prefix: request.prefix.clone(),
             // Each member leads about the same number of shards.
             items_max: share(request.items_max, leaders),
-            bytes_max: budget::page_bytes(&self.settings, leaders),
+            bytes_max: request.list_bytes(&self.settings, leaders),
         };
         let limit = self
             .env
@@ -634,17 +632,15 @@ impl NodeCore {
             .into_iter()
             .filter(|node| node != number && self.peers.reaches(*node))
             .collect();
-        budget::take(listing.bytes_max as usize * others.len().min(leaders))?;
+
         let ask = |node| self.peers.call(node, Request::List(listing.clone()), limit);
         let asked = join_all(others.into_iter().map(ask));
         let (replies, own) = join(asked, strong.leader.list(&listing, limit)).await;
         let own = own.map_or_else(Response::Failed, Response::Listed);
         let mut lists = Vec::new();
         for response in replies.into_iter().flatten().chain([own]) {
-            match response {
-                Response::Listed(listed) => lists.push(listed),
-                Response::Failed(error) if error.needed_room().is_some() => return Err(error),
-                _ => {}
+            if let Response::Listed(listed) = response {
+                lists.push(listed);
             }
         }
         // The caller finds new leaders for the shards of members that did not answer, or asks them again.

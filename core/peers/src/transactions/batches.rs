@@ -12,7 +12,6 @@ use super::cutting::{Batch, batches};
 use super::is_final;
 use super::request::TransactResults;
 use super::routing::{Origin, Step, Target, View, Wait};
-use ringkeep_base::budget;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_wire::strong::{Answers, Transacted, Transaction, Transactions};
@@ -34,10 +33,10 @@ impl Sending<'_> {
             slots.insert(batch.node, Semaphore::new(IN_FLIGHT_MAX));
         }
         let mut running = Vec::new();
-        let calls = batches.iter().map(Batch::calls).sum();
+
         for batch in &batches {
             let run = self.run_batch(batch, transactions, &slots[&batch.node]);
-            running.push(budget::share(batch.calls(), calls, run));
+            running.push(run);
         }
         let mut results = Vec::new();
         results.resize_with(transactions.len(), || None);
@@ -101,9 +100,8 @@ impl Sending<'_> {
             match step {
                 Step::Done(result) => results.push((index, result)),
                 step => {
-                    let calls = transactions[index].calls.len().max(1);
                     let retry = async move { (index, self.clone().drive(routing, step).await) };
-                    retries.push(Box::pin(budget::share(calls, batch.calls(), retry)));
+                    retries.push(Box::pin(retry));
                 }
             }
         }

@@ -44,13 +44,6 @@ pub(super) struct Batch {
     size: BatchSize,
 }
 
-impl Batch {
-    /// The number of its commands. An empty transaction counts as one.
-    pub(super) fn calls(&self) -> usize {
-        self.size.calls
-    }
-}
-
 /// Groups transactions by the node to ask first.
 pub(super) fn batches(
     transactions: &[Transaction],

@@ -23,7 +23,6 @@ pub(crate) use queue::Queues;
 pub use queue::{cork, uncork};
 pub use request::{TransactRequest, TransactResults};
 use ringkeep_base::Backoff;
-use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
@@ -225,7 +224,7 @@ impl<'a> Sending<'a> {
     /// Whether the request is an ordinary call of this process, which can share its frame with others.
     fn may_share(&self, transaction: &Transaction) -> bool {
         let request = self.request;
-        let is_own = !request.is_forwarded && budget::client().is_none();
+        let is_own = !request.is_forwarded && request.reply_bytes_max == u32::MAX;
         let is_ordinary =
             !request.stale && !request.has_independent_calls && request.retry.is_none();
         let is_quick = |call: &Call| !matches!(call.command, Command::Poll | Command::Snapshot);
@@ -283,6 +282,9 @@ impl<'a> Sending<'a> {
             timeout_ms,
         );
         batch.is_shared = frame.as_ref().is_some_and(|frame| frame.is_shared);
+        if batch.is_shared && count > 1 {
+            batch.reply_bytes_max = batch.reply_bytes_max.min(queue::REPLY_BYTES_MAX);
+        }
         batch.forward = matches!(target, Target::Forward(_));
         let mut answers = if let (Target::Here(_), Some(local)) = (target, self.local) {
             let answers = local.answer(batch).await;

@@ -24,7 +24,7 @@ use crate::router::Router;
 /// The longest wait for the answer to another frame, which may have a slow shard or a long way.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 /// The bytes of all replies to a batch. Calls with larger ones are repeated by themselves.
-const REPLY_BYTES_MAX: u32 = 256 << 10;
+pub(super) const REPLY_BYTES_MAX: u32 = 256 << 10;
 /// From this many queues on, the idle ones are removed before another is added.
 const QUEUES_KEPT: usize = 64;
 
@@ -271,7 +271,7 @@ struct BatchTask {
 }
 
 impl BatchTask {
-    async fn run(mut self, open: Arc<OpenBatch>) {
+    async fn run(self, open: Arc<OpenBatch>) {
         let _is_due = self
             .router
             .env
@@ -294,9 +294,7 @@ impl BatchTask {
             return;
         }
         let has_several = slots.len() > 1;
-        if has_several {
-            self.request.reply_bytes_max = REPLY_BYTES_MAX;
-        }
+
         let sending = Sending {
             router: &self.router,
             request: &self.request,

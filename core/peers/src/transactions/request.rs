@@ -14,6 +14,9 @@ use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::strong::{Transact, Transacted, Transaction, Transactions};
 
+/// Most bytes of the replies to a batch of independent commands. Those with larger ones run by themselves.
+const INDEPENDENT_REPLY_BYTES_MAX: u32 = 1 << 20;
+
 /// Independent transactions on one bucket.
 #[derive(Clone, Debug)]
 pub struct TransactRequest {
@@ -31,7 +34,7 @@ pub struct TransactRequest {
     pub canceled: Option<Time>,
     /// Whether any replica may answer, possibly without the latest writes. Only for reads.
     pub stale: bool,
-    /// See [`Transact::reply_bytes_max`]. It applies to each batch.
+    /// See [`Transact::reply_bytes_max`]. Each batch gets a share for each of its commands.
     pub reply_bytes_max: u32,
     /// Whether the commands only share their transactions, so that the caller can also send them one by one.
     pub has_independent_calls: bool,
@@ -193,16 +196,23 @@ impl TransactRequest {
             bucket,
             trace,
             stale,
-            reply_bytes_max,
+            mut reply_bytes_max,
             ..
         } = *self;
+        if reply_bytes_max < u32::MAX && transactions.len() < self.transactions.len() {
+            let count = |all: &[Transaction]| {
+                all.iter()
+                    .map(|one| one.calls.len().max(1) as u64)
+                    .sum::<u64>()
+            };
+            let share =
+                u64::from(reply_bytes_max) * count(&transactions) / count(&self.transactions);
+            reply_bytes_max = u32::try_from(share).unwrap_or(reply_bytes_max);
+        }
         // The caller could not split a transaction that may have been executed.
-        let is_repeated = transactions.iter().any(|transaction| transaction.again);
-        let reply_bytes_max = if is_repeated {
-            u32::MAX
-        } else {
-            reply_bytes_max
-        };
+        if self.has_independent_calls && !transactions.iter().any(|transaction| transaction.again) {
+            reply_bytes_max = reply_bytes_max.min(INDEPENDENT_REPLY_BYTES_MAX);
+        }
         Transact {
             bucket,
             epoch,

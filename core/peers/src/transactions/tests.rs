@@ -84,9 +84,7 @@ fn all_answers() -> Vec<Result<Answer>> {
         answers.push(Ok(Answer::Failed(
             error(ErrorKind::InvalidArgument).with_detail(Detail::RepliesTooLarge),
         )));
-        answers.push(Ok(Answer::Failed(
-            error(ErrorKind::Overloaded).with_detail(Detail::NoRoom { needed: 1 }),
-        )));
+        answers.push(Ok(Answer::Failed(ringkeep_commands::replies_too_large())));
     }
     answers
 }

@@ -18,7 +18,7 @@ use super::arguments::index;
 use super::context::Context;
 use super::page::{Page, Place, Reader, Slot, damaged, put_bytes, put_number};
 use super::tree::{ENTRY_WORK, Entry, Pager, Visitor, overlap};
-use ringkeep_base::budget::{self, ITEM_BYTES};
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::topic;
 use ringkeep_commands::collections::{
@@ -67,20 +67,24 @@ fn name_key(name: &[u8]) -> Vec<u8> {
     [&hash_of(name).to_be_bytes(), name].concat()
 }
 
-/// Collects the entries that `visit` passes to its visitor, and takes their memory from the room of the request.
+/// Collects the entries that `visit` passes to its visitor, and counts their memory.
 fn collect_entries(
     view: &mut dyn View,
     count: u64,
     visit: impl FnOnce(&mut dyn View, Visitor<'_>) -> Result<()>,
 ) -> Result<Vec<Entry>> {
     view.work(index(count).saturating_mul(ENTRY_WORK))?;
-    budget::take(index(count) * ITEM_BYTES)?;
+    let bytes_left = view.hold(index(count) * ITEM_BYTES)?;
+    let mut leaf_bytes = 0;
     let mut entries = Vec::with_capacity(index(count));
     let mut last_leaf = None;
     visit(view, &mut |leaf, slot| {
         // The entries keep their leaf in memory.
         if last_leaf.replace(leaf.body.as_ptr()) != Some(leaf.body.as_ptr()) {
-            budget::take(leaf.body.len())?;
+            leaf_bytes += leaf.body.len();
+            if leaf_bytes > bytes_left {
+                return Err(ringkeep_commands::replies_too_large());
+            }
         }
         entries.push((
             leaf.body.slice_ref(slot.key),
@@ -88,6 +92,7 @@ fn collect_entries(
         ));
         Ok(())
     })?;
+    view.hold(leaf_bytes)?;
     Ok(entries)
 }
 
@@ -406,7 +411,7 @@ impl Collection {
             _ => self.read(cx, 0..u64::MAX)?,
         };
         for (key, value) in entries {
-            budget::take(key.len() + value.len())?;
+            cx.view.hold(key.len() + value.len())?;
             put_bytes(out, &key);
             put_bytes(out, &value);
         }

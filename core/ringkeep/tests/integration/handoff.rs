@@ -228,6 +228,7 @@ async fn stale_records_and_records_from_strangers_are_refused() {
         key: first,
         need: RequestedLevel::Count(1),
         timeout_ms: 5_000,
+        reply_bytes_max: u32::MAX,
     };
     let Response::Record {
         record: Some(record),

@@ -112,6 +112,7 @@ impl Liar {
             key,
             need: RequestedLevel::Count(1),
             timeout_ms: 5_000,
+            reply_bytes_max: u32::MAX,
         };
         match self
             .connection
@@ -427,6 +428,7 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
             key: key.clone(),
             need,
             timeout_ms,
+            reply_bytes_max: u32::MAX,
         },
         Request::Write {
             route,

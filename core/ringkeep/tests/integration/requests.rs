@@ -93,6 +93,7 @@ async fn a_request_for_the_other_kind_of_bucket_is_refused() {
         key: key.clone(),
         need,
         timeout_ms,
+        reply_bytes_max: u32::MAX,
     };
     let apply = Request::Apply {
         route: strong,

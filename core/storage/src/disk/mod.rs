@@ -66,7 +66,6 @@ use self::shared::Shared;
 use super::engine::{
     Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage, SmallPage,
 };
-use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Durability, Settings};
@@ -179,8 +178,7 @@ impl Engine for DiskEngine {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        budget::read_disk(|| self.shared.get(key))
-            .inspect(|value| budget::work(value.as_ref().map_or(0, Bytes::len)))
+        self.shared.get(key)
     }
 
     fn is_slow(&self) -> bool {
@@ -234,8 +232,7 @@ impl Engine for DiskEngine {
             bytes_max,
             value_bytes_max: usize::MAX,
         };
-        let (page, _) = budget::read_disk(|| self.shared.scan(from, to, limits))?;
-        budget::work(page.byte_len());
+        let (page, _) = self.shared.scan(from, to, limits)?;
         Ok(page)
     }
 
@@ -251,8 +248,7 @@ impl Engine for DiskEngine {
             bytes_max,
             value_bytes_max: bytes_max,
         };
-        let (page, unread) = budget::read_disk(|| self.shared.scan(from, to, limits))?;
-        budget::work(page.byte_len());
+        let (page, unread) = self.shared.scan(from, to, limits)?;
         let mut page = page.without_values_above(bytes_max);
         if let Some(key) = unread {
             page.items.push((Bytes::copy_from_slice(&key), None));

@@ -3,8 +3,6 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ringkeep_base::budget;
-
 /// Mean above which threads that serve other requests should delegate reads. Delegating costs about 20 µs.
 const SLOW_READ: Duration = Duration::from_micros(400);
 /// Limit for one sample, so that a single slow read delegates about a dozen later reads, not hundreds.
@@ -13,8 +11,6 @@ const COUNTED_MAX: Duration = Duration::from_millis(20);
 const FAST_READ_NS: u64 = 50_000;
 /// Each sample has a weight of 1/8.
 const PART: u64 = 8;
-/// The most time of one read that counts as work of its client. It is enough to end the client's turn.
-const WORK_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// Exponential moving average of read times, in nanoseconds.
 #[derive(Debug, Default)]
@@ -35,8 +31,7 @@ impl Reading {
         let read = read();
         let took = began.elapsed();
         self.note(took);
-        // The result does not show the work: a tiny value can lie in a block of 16 MiB. A nanosecond counts as a byte.
-        budget::work(took.min(WORK_TIME_MAX).subsec_nanos() as usize);
+
         read
     }
 

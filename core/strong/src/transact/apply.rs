@@ -8,7 +8,7 @@ use smallvec::smallvec;
 
 use super::{Leader, Run, is_load, is_only};
 use crate::append::UnstoredBatch;
-use crate::execute::{LeaderParts, WriteSet, execute_at, reserve};
+use crate::execute::{LeaderParts, WriteSet, execute_at};
 use crate::outcomes::RequestState;
 use crate::shard::{Shard, State};
 use crate::{keys, waiters};
@@ -43,12 +43,10 @@ impl Leader {
         let identified = writes && *id != RequestId::default();
         if identified && let Some(known) = Self::recognise(state, transaction, cancels)? {
             let reserved = match &known {
-                Outcome::Done { replies, .. } => replies
-                    .iter()
-                    .try_for_each(|reply| reserve(&mut run.room, reply)),
-                Outcome::Refused { found, .. } => {
-                    reserve(&mut run.room, &Reply::found(found.clone()))
+                Outcome::Done { replies, .. } => {
+                    replies.iter().try_for_each(|reply| run.room.reserve(reply))
                 }
+                Outcome::Refused { found, .. } => run.room.reserve(&Reply::found(found.clone())),
                 Outcome::Forgotten { .. } | Outcome::Unknown => Ok(()),
             };
             return reserved

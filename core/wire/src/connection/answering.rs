@@ -16,16 +16,17 @@ use tokio::task::coop::has_budget_remaining;
 
 use super::Connection;
 use super::charging::{Admitted, writes};
+use crate::Handled;
 use crate::check_record;
 use crate::frame::Kind;
 use crate::hello::Role;
 use crate::request::Request;
 use crate::response::Response;
 use crate::scratch::with_scratch;
-use ringkeep_base::account::Account;
 use ringkeep_base::buffer;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::quota::Quota;
 
 /// From this size on, the values of a response carry their own charge until they are sent.
 pub(super) const LARGE_BYTES: usize = 16 << 10;
@@ -37,6 +38,7 @@ pub(super) type Answers = FuturesUnordered<Answer>;
 pub(super) struct Answer {
     connection: Arc<Connection>,
     id: u64,
+    kind: Kind,
     /// `None` once the response is sent.
     response: Option<BoxFuture<'static, Response>>,
     admitted: Option<Admitted>,
@@ -45,49 +47,64 @@ pub(super) struct Answer {
 }
 
 impl Connection {
-    /// Starts to answer a request. Never waits.
-    pub(super) async fn answer(
+    /// Answers a request. Returns it if it has to wait.
+    pub(super) fn answer(
         self: &Arc<Self>,
         id: u64,
         request: Request,
         admitted: Option<Admitted>,
-        answers: &mut Answers,
-    ) {
-        let Some(handler) = &self.handler else {
-            return self.reply(
+    ) -> Option<Answer> {
+        let kind = request.kind();
+        let ends_with_client = self.theirs.role == Role::Client && !writes(&request);
+        let others = self.answering.fetch_add(1, Ordering::Relaxed);
+        let start = || self.start_request(request, admitted.as_ref(), others);
+        match catch_unwind(AssertUnwindSafe(start)).unwrap_or_else(|_| Handled::Now(panicked())) {
+            Handled::Now(response) => {
+                self.reply(id, &response, admitted.as_ref().map(Admitted::quota));
+                self.answering.fetch_sub(1, Ordering::Release);
+                None
+            }
+            Handled::Later(response) => Some(Answer {
+                connection: Arc::clone(self),
                 id,
-                &Response::Failed(Error::invalid("this side answers no requests")),
-                None,
-            );
+                kind,
+                response: Some(response),
+                admitted,
+                ends_with_client,
+            }),
+        }
+    }
+
+    /// Passes a request to the handler, unless too many `others` are in progress.
+    fn start_request(
+        self: &Arc<Self>,
+        request: Request,
+        admitted: Option<&Admitted>,
+        others: u32,
+    ) -> Handled {
+        let Some(handler) = &self.handler else {
+            return Handled::Now(Response::Failed(Error::invalid(
+                "this side answers no requests",
+            )));
         };
         let requests_max = self.limits.requests_in_flight_max;
-        if self.answering.load(Ordering::Relaxed) >= requests_max {
+        if others >= requests_max {
             let text = format!(
                 "{requests_max} requests of this connection are in flight: try again, with fewer at once"
             );
             handler.refused("requests", &text);
-            return self.reply(
-                id,
-                &Response::Failed(Error::new(ErrorKind::Overloaded, text)),
-                None,
-            );
+            return Handled::Now(Response::Failed(Error::new(ErrorKind::Overloaded, text)));
         }
-        let is_short = is_short(request.kind());
-        let rarely_waits =
-            self.theirs.role != Role::Client && !matches!(request.kind(), Kind::Write | Kind::Read);
-        let ends_with_client = self.theirs.role == Role::Client && !writes(&request);
-        let response = Some(match &admitted {
-            Some(admitted) => self.serve(handler, request, admitted),
+        match admitted {
+            Some(admitted) => self.serve(handler, request, admitted.quota()),
             None => handler.handle(self, request),
-        });
-        self.answering.fetch_add(1, Ordering::Relaxed);
-        let mut answer = Answer {
-            connection: Arc::clone(self),
-            id,
-            response,
-            admitted,
-            ends_with_client,
-        };
+        }
+    }
+
+    /// Lets a request wait among the others of the connection, or on a task. It returns at once.
+    pub(super) async fn await_answer(self: &Arc<Self>, mut answer: Answer, answers: &mut Answers) {
+        let is_short = is_short(answer.kind);
+        let rarely_waits = matches!(answer.kind, Kind::Apply | Kind::Fetch | Kind::Feed);
         // A request that ends at its first poll needs neither a place among the others nor a task.
         if (rarely_waits || !is_short) && poll_once(Pin::new(&mut answer)).await.is_some() {
             return;
@@ -101,6 +118,7 @@ impl Connection {
             .await;
         } else {
             let connection = Arc::clone(self);
+            let ends_with_client = answer.ends_with_client;
             self.env.spawn(async move {
                 tokio::select! {
                     biased;
@@ -129,9 +147,9 @@ impl Connection {
         .await
     }
 
-    /// Sends a response. Its values are charged to `account` until they have left this node.
-    pub(super) fn reply(&self, id: u64, response: &Response, account: Option<&Arc<Account>>) {
-        let Err(error) = self.send_response(id, response, account) else {
+    /// Sends a response. Its values are charged to `quota` until they have left this node.
+    pub(super) fn reply(&self, id: u64, response: &Response, quota: Option<&Arc<Quota>>) {
+        let Err(error) = self.send_response(id, response, quota) else {
             return;
         };
         if error.kind() == ErrorKind::Closed {
@@ -157,14 +175,14 @@ impl Connection {
         &self,
         id: u64,
         response: &Response,
-        account: Option<&Arc<Account>>,
+        quota: Option<&Arc<Quota>>,
     ) -> Result<()> {
         with_scratch(|head| {
             // The operation's room has ended, so a charge must cover both the values and their copy in `head`.
             let mut copying = None;
             if response.is_copied() {
-                if let Some(account) = account {
-                    let charge = copying.insert(account.results());
+                if let Some(quota) = quota {
+                    let charge = copying.insert(quota.results());
                     charge.force(2 * response.content_bytes());
                 }
                 // A buffer that grows by doubling would take up to three times the memory.
@@ -172,10 +190,9 @@ impl Connection {
             }
             let tail = response.encode(head);
             let bytes = head.len() + tail.len();
-            let Some(account) = account else {
+            let Some(quota) = quota else {
                 return self.send(response.kind(), id, head, tail);
             };
-            account.work(bytes);
             if bytes < LARGE_BYTES {
                 return self.send(response.kind(), id, head, tail);
             }
@@ -184,13 +201,13 @@ impl Connection {
                     response.kind(),
                     id,
                     head,
-                    &account.results().attach(bytes, tail.clone()),
+                    &quota.results().attach(bytes, tail.clone()),
                 );
             }
             // The whole body becomes one buffer, whose charge replaces `copying` and lasts until it is sent.
             head.extend_from_slice(tail);
             drop(copying);
-            let body = account
+            let body = quota
                 .results()
                 .attach(head.capacity(), Bytes::from(std::mem::take(head)));
             self.send(response.kind(), id, &[], &body)
@@ -236,11 +253,11 @@ impl Future for Answer {
             // A panic must not end the other requests of this task.
             let response = match catch_unwind(AssertUnwindSafe(poll)) {
                 Ok(polled) => ready!(polled),
-                Err(_) => failed(ErrorKind::Internal, "the request caused a panic"),
+                Err(_) => panicked(),
             };
             self.response = None;
-            let account = self.admitted.as_ref().map(Admitted::account);
-            self.connection.reply(self.id, &response, account);
+            let quota = self.admitted.as_ref().map(Admitted::quota);
+            self.connection.reply(self.id, &response, quota);
         }
         Poll::Ready(())
     }
@@ -257,4 +274,8 @@ impl Drop for Answer {
         }
         self.connection.answering.fetch_sub(1, Ordering::Release);
     }
+}
+
+fn panicked() -> Response {
+    failed(ErrorKind::Internal, "the request caused a panic")
 }

@@ -44,10 +44,12 @@ impl Request {
                 key,
                 need,
                 timeout_ms,
+                reply_bytes_max,
             } => {
                 route.put(head);
                 need.put(head);
                 head.put_u32_le(*timeout_ms);
+                head.put_u32_le(*reply_bytes_max);
                 put_short_bytes(head, key);
             }
             Self::Write { .. } => return self.encode_write(head),
@@ -129,6 +131,7 @@ impl Request {
                 route: Route::read(&mut reader)?,
                 need: RequestedLevel::read(&mut reader)?,
                 timeout_ms: reader.u32()?,
+                reply_bytes_max: reader.u32()?,
                 key: reader.short_bytes(KEY_BYTES_MAX)?,
             },
             Kind::Write => Self::decode_write(&mut reader)?,

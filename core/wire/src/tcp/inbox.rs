@@ -15,12 +15,11 @@ use crate::frame::{Frame, FrameDecoder};
 use crate::hello::FIRST_BYTES_MAX;
 use crate::limits::Limits;
 use crate::transport::FrameReceiver;
-use ringkeep_base::account::{Account, Charge};
-use ringkeep_base::budget::REQUEST_WORK;
 use ringkeep_base::buffer;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
+use ringkeep_base::quota::{Charge, Quota};
 
 /// The first byte of the record with which a server for TLS refuses anything else (RFC 8446, section 5.1).
 const TLS_ALERT: u8 = 21;
@@ -28,7 +27,7 @@ const TLS_ALERT: u8 = 21;
 const READ_BYTES_MIN: usize = 8 << 10;
 /// Maximum read size in bytes. Larger reads gain nothing, and glibc trims its heap on frees of 64 KiB.
 const READ_BYTES_MAX: usize = 32 << 10;
-/// How often a client's connection retries while its account has no room.
+/// How often a client's connection retries while its quota has no room.
 const ROOM_INTERVAL: Duration = Duration::from_millis(5);
 /// Number of old buffers to keep for reuse.
 const USED_MAX: usize = 4;
@@ -196,16 +195,13 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
                 env.sleep(ROOM_INTERVAL).await;
             }
             buffers.make_room(missing);
-            let before = buffers.current.len();
+
             let more = buffers.read(reader, remote).await?;
             // Even a refusal takes memory until the client reads it.
-            while more && charge.account().is_overdrawn() {
+            while more && charge.quota().is_overdrawn() {
                 env.sleep(ROOM_INTERVAL).await;
             }
-            charge
-                .account()
-                .turn_to_receive(buffers.current.len() - before)
-                .await;
+
             Ok(more)
         };
         let late = |what: &str| {
@@ -244,7 +240,6 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
         if let Some(charge) = &mut self.charge {
             // The connection charges the request from here on, by the size of its frame.
             charge.force(0);
-            charge.account().work(REQUEST_WORK);
             if !is_large {
                 // A slice would keep the whole read buffer in memory, which is more than the charge covers.
                 frame.body = Bytes::copy_from_slice(&frame.body);
@@ -255,8 +250,8 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
 }
 
 impl<R: AsyncRead + Unpin + Send> FrameReceiver for TcpReceiver<R> {
-    fn charge_to(&mut self, account: &Arc<Account>) {
-        self.charge = Some(account.input());
+    fn charge_to(&mut self, quota: &Arc<Quota>) {
+        self.charge = Some(quota.input());
         // A client does not know a lower limit of this node. Its request gets an error that names the limit.
         self.decoder
             .set_frame_bytes_max(Limits::default().frame_bytes_max as usize);
@@ -304,8 +299,8 @@ mod tests {
     use super::*;
     use crate::frame::{Kind, Outgoing};
     use crate::tcp::CLIENT_TIME;
-    use ringkeep_base::account::Accounts;
     use ringkeep_base::env::SystemClock;
+    use ringkeep_base::quota::Pool;
     use ringkeep_base::settings::Settings;
 
     #[test]
@@ -343,7 +338,7 @@ mod tests {
     /// Returns the receiver of a client that sends the first `percent` of a 12 MB frame.
     async fn sent_by_client(
         env: &Env,
-        account: &Arc<Account>,
+        quota: &Arc<Quota>,
         percent: usize,
     ) -> impl FrameReceiver + use<> {
         let (mut client, server) = duplex(64 << 10);
@@ -370,7 +365,7 @@ mod tests {
         .append_to(&mut hello);
         client.write_all(&hello).await.unwrap();
         receiver.receive_hello().await.unwrap();
-        receiver.charge_to(account);
+        receiver.charge_to(quota);
         env.spawn(async move {
             client.write_all(&frame).await.unwrap();
             std::future::pending::<()>().await;
@@ -381,10 +376,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_that_finish_no_frame_hold_their_memory_for_some_seconds() {
         let env = env();
-        let accounts = Accounts::new(&env, &Settings::default());
-        let client = crate::Grant::of(ringkeep_base::AccessLevel::Reader);
-        let account = accounts.of(client.principal());
-        let mut idle = sent_by_client(&env, &account, 70).await;
+        let pool = Pool::new(&env, &Settings::default());
+        let quota = pool.of_client().unwrap();
+        let mut idle = sent_by_client(&env, &quota, 70).await;
         let begun = env.now();
         let ended = env.clone();
         env.spawn(async move {
@@ -395,7 +389,7 @@ mod tests {
         env.sleep(CLIENT_TIME / 2).await;
 
         let mut frames = Vec::new();
-        sent_by_client(&env, &accounts.of_stranger(), 100)
+        sent_by_client(&env, &pool.of_stranger(), 100)
             .await
             .receive(&mut frames)
             .await
@@ -404,8 +398,8 @@ mod tests {
             env.now() - begun < CLIENT_TIME,
             "another client does not wait"
         );
-        // The account has no room for this frame until the first one times out.
-        sent_by_client(&env, &account, 100)
+        // The quota has no room for this frame until the first one times out.
+        sent_by_client(&env, &quota, 100)
             .await
             .receive(&mut frames)
             .await

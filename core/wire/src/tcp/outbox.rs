@@ -17,11 +17,11 @@ use super::plain::Plain;
 use super::tls::Secured;
 use crate::frame::Outgoing;
 use crate::transport::FrameSender;
-use ringkeep_base::account::{Account, Charge};
 use ringkeep_base::buffer;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
+use ringkeep_base::quota::{Charge, Quota};
 use ringkeep_base::sync::{Mutex, MutexGuard};
 
 /// From this size on, the second part of a body is written in place instead of copied.
@@ -239,8 +239,8 @@ impl FrameSender for OutboxSender {
         }
     }
 
-    fn charge_to(&self, account: &Arc<Account>) {
-        self.0.queue.lock().batch.charge = Some(account.results());
+    fn charge_to(&self, quota: &Arc<Quota>) {
+        self.0.queue.lock().batch.charge = Some(quota.results());
     }
 
     fn is_idle(&self) -> bool {
@@ -323,7 +323,7 @@ impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close();
         let mut queue = self.0.queue.lock();
-        // Nobody will send these frames, and they must not stay in the account.
+        // Nobody will send these frames, and they must not stay in the quota.
         queue.batch.clear();
         queue.socket = None;
     }
@@ -376,10 +376,7 @@ fn take(outbox: &Outbox, batch: &mut Batch) -> Option<bool> {
     queue.woken = false;
     // The two batches alternate, and each needs a charge of its own if the peer is a client.
     if queue.batch.charge.is_none() {
-        queue.batch.charge = batch
-            .charge
-            .as_ref()
-            .map(|charge| charge.account().results());
+        queue.batch.charge = batch.charge.as_ref().map(|charge| charge.quota().results());
     }
     Some(queue.closed)
 }

@@ -24,7 +24,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::grant::Grant;
 use crate::grant::NODE_SUFFIX;
-use crate::origin::principal_id;
+use crate::principal::principal_id;
 use ringkeep_base::AccessLevel;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::reread::Reread;

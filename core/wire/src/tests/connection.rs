@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{CLUSTER, Echo, control, dial, echo, env, hello, samples, serve_echo, soon};
-use crate::origin::{principal_at, principal_id};
+
 use crate::{
     Connection, Handler, Hello, Kind, Limits, LinkQuality, MemoryNetwork, Response, Role,
     TcpTransport, Transport, serve,
 };
-use ringkeep_base::account::Principal;
 use ringkeep_base::error::ErrorKind;
 use ringkeep_base::ids::{ClusterId, TraceId};
+
 use ringkeep_base::versions::VersionRange;
 use ringkeep_commands::Call;
 
@@ -209,13 +209,9 @@ async fn a_dropped_answer_is_a_failure_that_may_be_applied() {
 async fn both_sides_may_ask() {
     struct AskBack(Arc<Echo>);
     impl Handler for AskBack {
-        fn handle(
-            &self,
-            peer: &Arc<Connection>,
-            request: crate::Request,
-        ) -> ringkeep_base::env::BoxFuture<'static, Response> {
+        fn handle(&self, peer: &Arc<Connection>, request: crate::Request) -> crate::Handled {
             let peer = Arc::clone(peer);
-            Box::pin(async move {
+            crate::Handled::later(async move {
                 let env = env();
                 peer.call(&request, soon(&env)).await.unwrap()
             })
@@ -404,17 +400,9 @@ async fn an_overloaded_node_reads_requests_of_a_client_more_slowly() {
     let read = requests
         .find(|request| request.kind() == Kind::Read)
         .unwrap();
-    // Use up the requests of both peers.
-    let member = Principal {
-        id: principal_id("member", hello().id.as_bytes()),
-        writes: true,
-    };
-    let accounts =
-        [principal_at(None), member].map(|principal| echo.accounts().unwrap().of(principal));
-    let busy: Vec<_> = accounts
-        .iter()
-        .flat_map(|account| std::iter::from_fn(|| account.request()))
-        .collect();
+    // Use up the memory for requests.
+    let mut busy = echo.pool().unwrap().of_member().input();
+    busy.force(1 << 30);
     let ask = async |connection: &Connection, times: u32| {
         let began = env.now();
         let mut refused = 0;
@@ -504,6 +492,6 @@ async fn reads_end_when_their_client_has_gone_and_writes_continue() {
         env.sleep(Duration::from_secs(1)).await;
         connection.close();
         env.sleep(Duration::from_secs(1)).await;
-        assert_eq!(echo.accounts().unwrap().held() == 0, ends, "{request:?}");
+        assert_eq!(echo.pool().unwrap().held() == 0, ends, "{request:?}");
     }
 }

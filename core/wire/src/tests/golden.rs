@@ -9,20 +9,12 @@ use bytes::{Bytes, BytesMut};
 
 use super::{control_samples, samples};
 use crate::control;
-use crate::{Frame, FrameDecoder, Hello, Kind, Outgoing, Request, Response, origin};
-use ringkeep_base::account::Principal;
+use crate::{Frame, FrameDecoder, Hello, Kind, Outgoing, Request, Response};
 use ringkeep_base::ids::TraceId;
+
 use ringkeep_base::versions::VersionRange;
 
 const TRACE: TraceId = TraceId(0x1122_3344_5566_7788);
-
-const ORIGIN: origin::Origin = origin::Origin {
-    principal: Principal {
-        id: 0x0102_0304_0506_0708,
-        writes: true,
-    },
-    room: Some(1 << 20),
-};
 
 fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors")
@@ -99,11 +91,7 @@ fn encoded() -> BTreeMap<String, String> {
             frame(request.kind(), 0x0102_0304_0506_0708, encode),
         );
     }
-    let forwarded = |head: &mut Vec<u8>| {
-        origin::put(head, ORIGIN, Kind::ControlRequest);
-        Bytes::from_static(b"inside")
-    };
-    add("forwarded", frame(Kind::Forwarded, 9, forwarded));
+
     for (name, response) in samples::responses() {
         let encode = |head: &mut Vec<u8>| response.encode(head).clone();
         add(
@@ -124,10 +112,7 @@ fn bytes_of(hex: &str) -> BytesMut {
 fn described(frame: Frame) -> String {
     match frame.kind {
         Kind::Hello => format!("{:?}", Hello::decode(frame.body).unwrap()),
-        Kind::Forwarded => {
-            let (origin, inside) = origin::unwrap(frame).unwrap();
-            format!("{origin:?} {}", described(inside))
-        }
+
         kind if kind.is_response() => format!("{:?}", Response::decode(kind, frame.body).unwrap()),
         kind => format!("{:?}", Request::decode(kind, frame.body).unwrap()),
     }

@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Connection, Handler, Hello, Limits, Request, Response, Role, Transport, serve};
+use crate::Handled;
 use ringkeep_base::VersionRange;
-use ringkeep_base::account::Accounts;
-use ringkeep_base::env::{BoxFuture, Deadline, Env, SystemClock};
+use ringkeep_base::env::{Deadline, Env, SystemClock};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::ClusterId;
+use ringkeep_base::quota::Pool;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 
@@ -59,30 +60,30 @@ fn control(text: impl Into<Bytes>) -> Request {
 struct Echo {
     env: Mutex<Option<Env>>,
     refused: Mutex<Vec<&'static str>>,
-    accounts: Option<Arc<Accounts>>,
+    pool: Option<Arc<Pool>>,
 }
 
 impl Echo {
     fn new(env: &Env) -> Arc<Self> {
-        let accounts = Some(Accounts::new(env, &Settings::default()));
+        let pool = Some(Pool::new(env, &Settings::default()));
         Arc::new(Self {
             env: Mutex::new(Some(env.clone())),
-            accounts,
+            pool,
             ..Self::default()
         })
     }
 }
 
 impl Handler for Echo {
-    fn handle(&self, _peer: &Arc<Connection>, request: Request) -> BoxFuture<'static, Response> {
+    fn handle(&self, _peer: &Arc<Connection>, request: Request) -> Handled {
         if matches!(request, Request::Scan { .. } | Request::Transact { .. }) {
-            return Box::pin(std::future::pending());
+            return Handled::later(std::future::pending());
         }
         let Request::Control(bytes) = request else {
-            return Box::pin(async { Response::Failed(Error::invalid("only control here")) });
+            return Handled::later(async { Response::Failed(Error::invalid("only control here")) });
         };
         let env = self.env.lock().clone().unwrap();
-        Box::pin(async move {
+        Handled::later(async move {
             let text = String::from_utf8_lossy(&bytes).into_owned();
             if let Some(rest) = text.strip_prefix("wait:") {
                 let ms = rest.split(':').next().unwrap().parse().unwrap();
@@ -97,8 +98,8 @@ impl Handler for Echo {
         })
     }
 
-    fn accounts(&self) -> Option<&Arc<Accounts>> {
-        self.accounts.as_ref()
+    fn pool(&self) -> Option<&Arc<Pool>> {
+        self.pool.as_ref()
     }
 
     fn refused(&self, what: &'static str, _reason: &str) {

@@ -211,6 +211,7 @@ pub(super) fn requests(trace: TraceId) -> Vec<(&'static str, Request)> {
                 key,
                 need: RequestedLevel::Default,
                 timeout_ms: 5_000,
+                reply_bytes_max: u32::MAX,
             },
         ),
         ("scan", scan),
@@ -530,7 +531,8 @@ pub(super) fn any_request() -> impl Strategy<Value = Request> {
                 route,
                 key,
                 need,
-                timeout_ms
+                timeout_ms,
+                reply_bytes_max: u32::MAX,
             }
         ),
         any_write(),

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::{Echo, control, dial, echo, env, hello, serve_echo, soon};
 use crate::{Connection, Limits, Response, TcpTransport, Transport, serve};
-use ringkeep_base::account::Accounts;
 use ringkeep_base::error::ErrorKind;
+use ringkeep_base::quota::Pool;
 use ringkeep_base::settings::Settings;
 
 #[tokio::test]
@@ -166,11 +166,11 @@ async fn queued_answers_are_charged_until_the_client_has_read_them() {
     let transport = TcpTransport::new(&env, Limits::default());
     let mut listener = transport.listen("127.0.0.1:0").await.unwrap();
     let address = listener.address();
-    let account = Accounts::new(&env, &Settings::default()).of_stranger();
+    let quota = Pool::new(&env, &Settings::default()).of_stranger();
     let (client, accepted) = tokio::join!(transport.dial(&address), listener.accept());
     let mut client = client.unwrap();
     let accepted = accepted.unwrap().proving.await.unwrap();
-    accepted.sender.charge_to(&account);
+    accepted.sender.charge_to(&quota);
     super::super::connection::send_hello(&*accepted.sender, &hello()).unwrap();
     let kind = crate::Kind::ControlResponse;
     let tail = Bytes::from(vec![9; 1_000]);
@@ -187,14 +187,14 @@ async fn queued_answers_are_charged_until_the_client_has_read_them() {
             })
             .unwrap();
     }
-    assert!(account.held() > 10_000_000, "{}", account.held());
+    assert!(quota.held() > 10_000_000, "{}", quota.held());
     assert!(client.receiver.receive_hello().await.unwrap().is_some());
     let mut frames = Vec::new();
     while frames.len() < 30_000 {
         assert!(client.receiver.receive(&mut frames).await.unwrap());
     }
     let deadline = soon(&env);
-    while account.held() > 0 {
+    while quota.held() > 0 {
         assert!(!deadline.passed());
         tokio::task::yield_now().await;
     }
@@ -205,11 +205,11 @@ async fn a_client_that_does_not_read_its_answers_is_disconnected() {
     let transport = TcpTransport::new(&env(), Limits::default());
     let mut listener = transport.listen("127.0.0.1:0").await.unwrap();
     let address = listener.address();
-    let account = Accounts::new(&env(), &Settings::default()).of_stranger();
+    let quota = Pool::new(&env(), &Settings::default()).of_stranger();
     let (client, accepted) = tokio::join!(transport.dial(&address), listener.accept());
     let mut accepted = accepted.unwrap().proving.await.unwrap();
-    accepted.sender.charge_to(&account);
-    accepted.receiver.charge_to(&account);
+    accepted.sender.charge_to(&quota);
+    accepted.receiver.charge_to(&quota);
     let tail = Bytes::from(vec![9; 15 << 20]);
     let kind = crate::Kind::ControlResponse;
     accepted

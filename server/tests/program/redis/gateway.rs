@@ -567,7 +567,7 @@ async fn replies_that_have_left_take_no_room_however_many_are_under_way() {
         talk.send("GET").await;
         talk.send(" k\r\n").await;
         talk.hear(&reply).await;
-        assert!(node.accounts().held() < 8 << 20);
+        assert!(node.pool().held() < 8 << 20);
     }
     talk.hear(&reply.repeat(100)).await;
 }

@@ -1,14 +1,14 @@
-//! Tests that a client uses up only its own account, and that its commands end when it has gone.
+//! Tests that connections stay within their memory, and that the commands of a client end when it has gone.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use ringkeep::{Env, Kind, Node, Settings};
-use ringkeep_base::account::Charge;
 use ringkeep_base::env::poll_once;
+use ringkeep_base::quota::Charge;
 use ringkeep_gateway::{Gateway, GatewaySettings};
 use ringkeep_testing::{Cluster, ClusterOptions};
-use ringkeep_wire::{Token, hash, principal_at};
+use ringkeep_wire::{Token, hash};
 use tokio::io::AsyncWriteExt;
 
 use super::gateway::{TIMEOUT, Talk, alone, served, sharded};
@@ -21,8 +21,7 @@ fn operations(node: &Node) -> u64 {
         .sum()
 }
 
-/// Returns a gateway with short time limits. The charge leaves no room for large things in the account of this
-/// machine's address.
+/// Returns a gateway with short time limits. The charge leaves no room for large things in the pool.
 pub(super) async fn crowded() -> (Node, Gateway, Charge) {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(
@@ -40,12 +39,20 @@ pub(super) async fn crowded() -> (Node, Gateway, Charge) {
         ..sharded()
     };
     let gateway = Gateway::open(&node, settings).await.unwrap();
-    let mut unread = node
-        .accounts()
-        .of(principal_at(Some([127, 0, 0, 1].into())))
-        .results();
-    unread.force(unread.account().bytes_max() / 16 * 15);
+    let mut unread = node.pool().of_member().results();
+    unread.force(usize::try_from(Settings::default().memory().ports).unwrap() / 16 * 15);
     (node, gateway, unread)
+}
+
+/// A node with the smallest pool.
+async fn small() -> Node {
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let settings = Settings {
+        memory_bytes: 112 << 20,
+        timeout_ms: 120_000,
+        ..Settings::default()
+    };
+    Node::open(settings, env).await.unwrap()
 }
 
 /// Returns a gateway with the tokens `reader` and `writer`.
@@ -85,7 +92,7 @@ async fn until(node: &Node, what: &str, holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn commands_that_read_many_values_stop_when_the_account_is_used_up() {
+async fn commands_that_read_many_values_stop_when_the_quota_is_used_up() {
     let (node, gateway, _unread) = crowded().await;
     let keys: Vec<_> = (0..50).map(|number| format!("{{t}}{number}")).collect();
     for key in &keys {
@@ -121,7 +128,7 @@ async fn a_request_that_finds_no_room_in_time_ends_its_connection() {
 #[tokio::test]
 async fn a_client_with_too_many_unread_replies_is_disconnected() {
     let (node, gateway, mut unread) = crowded().await;
-    unread.force(unread.account().bytes_max() / 2);
+    unread.force(unread.quota().bytes_max() / 2);
     node.default_bucket()
         .put("k", vec![b'v'; 8_000_000])
         .timeout(TIMEOUT)
@@ -131,14 +138,14 @@ async fn a_client_with_too_many_unread_replies_is_disconnected() {
     // More than the sockets buffer.
     slow.ask(&"GET k\r\n".repeat(12), "$8000000").await;
     until(&node, "its memory is free", || {
-        node.accounts().held() == unread.bytes()
+        node.pool().held() == unread.bytes()
     })
     .await;
 }
 
 #[tokio::test]
 async fn the_replies_of_session_commands_count_towards_the_size_of_a_transaction() {
-    let node = alone().await;
+    let node = small().await;
     let gateway = with_tokens(&node).await;
     let mut talk = log_in(&gateway, "reader").await;
     talk.ask(
@@ -164,8 +171,8 @@ async fn the_replies_of_session_commands_count_towards_the_size_of_a_transaction
 }
 
 #[tokio::test]
-async fn open_transactions_of_a_reader_use_up_only_its_own_account() {
-    let node = alone().await;
+async fn open_transactions_stay_within_the_pool() {
+    let node = small().await;
     let gateway = with_tokens(&node).await;
     let echo = format!(
         "*2\r\n$4\r\nECHO\r\n$1000000\r\n{}\r\n",
@@ -180,22 +187,21 @@ async fn open_transactions_of_a_reader_use_up_only_its_own_account() {
         queued += usize::from(talk.lines(1).await[0] == "+QUEUED");
         open.push(talk);
     }
-    assert!((10..20).contains(&queued), "{queued}");
+    assert!((10..23).contains(&queued), "{queued}");
     let set = format!(
         "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8000000\r\n{}\r\n",
         "v".repeat(8_000_000)
     );
-    log_in(&gateway, "writer").await.ask(&set, "+OK\r\n").await;
+    let mut writer = log_in(&gateway, "writer").await;
+    writer.ask("SET k v\r\n", "+OK\r\n").await;
     drop(open);
-    until(&node, "the accounts are empty", || {
-        node.accounts().held() == 0
-    })
-    .await;
+    until(&node, "the pool is empty", || node.pool().held() == 0).await;
+    writer.ask(&set, "+OK\r\n").await;
 }
 
 #[tokio::test]
-async fn a_reader_gets_more_large_values_than_fit_into_its_account() {
-    let node = alone().await;
+async fn a_reader_gets_more_large_values_than_fit_into_its_quota() {
+    let node = small().await;
     let gateway = with_tokens(&node).await;
     let value = "v".repeat(8_000_000);
     node.default_bucket().put("k", value.clone()).await.unwrap();
@@ -237,10 +243,7 @@ async fn leave_during_a_long_read(further_input: &str) {
     }
     // The unread reply makes the kernel reset the connection.
     drop(talk);
-    until(&node, "the account is empty", || {
-        node.accounts().held() == 0
-    })
-    .await;
+    until(&node, "the quota is empty", || node.pool().held() == 0).await;
     assert!(operations(&node) - before < KEYS as u64 / 2);
 }
 

@@ -225,9 +225,9 @@ async fn a_transaction_can_watch_and_change_as_many_keys_as_it_can_change() {
 }
 
 #[tokio::test]
-async fn unread_replies_of_writes_stay_within_the_account() {
+async fn unread_replies_of_writes_stay_within_the_quota() {
     let cluster = three().await;
-    let account = ringkeep::Settings::default().memory().writer;
+    let quota = ringkeep::Settings::default().memory().ports;
     // At least one of these nodes does not lead the keys.
     for index in 0..2 {
         let node = cluster.node(index).unwrap();
@@ -249,10 +249,10 @@ async fn unread_replies_of_writes_stay_within_the_account() {
             node.env().sleep(std::time::Duration::from_millis(10)).await;
         }
         for _ in 0..100 {
-            let held = node.accounts().held() as u64;
+            let held = node.pool().held() as u64;
             assert!(
-                held < account / 2 * 3,
-                "{held} bytes are held for an account of {account}"
+                held < quota / 4 * 5,
+                "{held} bytes are held for a quota of {quota}"
             );
             node.env().sleep(std::time::Duration::from_millis(10)).await;
         }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::replica::merkle::Tree;
 use crate::replica::trees::{Forest, RecordChange};
-use ringkeep_base::budget::ITEM_BYTES;
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::control::CopyChanges;

@@ -15,7 +15,7 @@ use super::mailbox::Mailbox;
 use super::{Listener, Registration, closed, unavailable};
 use crate::Bucket;
 use ringkeep_base::Backoff;
-use ringkeep_base::budget::ITEM_BYTES;
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{NodeNumber, Time};

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 use super::mailbox::Mailbox;
 use super::{Listener, Message, Registration, closed};
 use crate::Bucket;
-use ringkeep_base::account::{Account, Charge};
-use ringkeep_base::budget::ITEM_BYTES;
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
+use ringkeep_base::quota::{Charge, Quota};
 use ringkeep_wire::feed::Topic;
 
 /// The messages for one client. Only for the crates of Ringkeep.
@@ -44,7 +44,7 @@ pub struct Listening(Registration);
 #[derive(Debug)]
 struct Slot {
     label: Option<Bytes>,
-    account: Arc<Account>,
+    quota: Arc<Quota>,
     queue: Arc<Mailbox<Delivery>>,
 }
 
@@ -66,7 +66,7 @@ impl Inbox {
         &self,
         name: Bytes,
         label: Option<Bytes>,
-        account: &Arc<Account>,
+        quota: &Arc<Quota>,
     ) -> Result<Listening> {
         let topic = Topic {
             is_channel: true,
@@ -75,7 +75,7 @@ impl Inbox {
         };
         let slot = Slot {
             label,
-            account: Arc::clone(account),
+            quota: Arc::clone(quota),
             queue: Arc::clone(&self.queue),
         };
         self.bucket
@@ -103,7 +103,7 @@ impl Inbox {
     /// Waits for the next message. A dropped call loses none.
     ///
     /// # Errors
-    /// `Overloaded` after the client's account was full, and `NoSuchBucket`. Both are final.
+    /// `Overloaded` after the connection's quota was full, and `NoSuchBucket`. Both are final.
     pub async fn next(&self) -> Result<Delivery> {
         self.queue
             .next(self.bucket.env(), None)
@@ -122,12 +122,12 @@ impl Listener for Slot {
     fn changed(&self, _: &Bytes, _: Time, _: Instant) {}
 
     fn received(&self, Message { channel, value, .. }: &Message) {
-        let mut charge = self.account.results();
+        let mut charge = self.quota.results();
         let bytes = 2 * ITEM_BYTES + channel.len() + value.len();
         let mut fits = charge.try_set(bytes);
         self.queue.fill(|queue| {
-            // One slow connection must leave room for the others of its account.
-            fits &= queue.bytes + bytes <= self.account.bytes_max() / 4;
+            // One slow connection must leave room for the others of its quota.
+            fits &= queue.bytes + bytes <= self.quota.bytes_max() / 4;
             if fits {
                 // A slice would keep its whole page in memory.
                 let channel = Bytes::copy_from_slice(channel);

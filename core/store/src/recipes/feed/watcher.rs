@@ -20,7 +20,7 @@ use crate::batches::Many;
 use crate::bucket::Resolved;
 use crate::{Bucket, TimeLimit, Version};
 use ringkeep_base::Backoff;
-use ringkeep_base::budget::ITEM_BYTES;
+use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Actor, Dot, Time};
@@ -663,6 +663,7 @@ async fn read(
         let reading = bucket.store.driver.read(
             resolved.cluster(),
             ReadRequest {
+                reply_bytes_max: u32::MAX,
                 bucket: resolved.id,
                 key: key.clone(),
                 level: QUORUM,
@@ -696,6 +697,7 @@ async fn page(
     let scanning = bucket.store.driver.scan(
         resolved.cluster(),
         ScanRequest {
+            reply_bytes_max: None,
             bucket: resolved.id,
             inclusive: after.is_none(),
             after: after.unwrap_or_else(|| prefix.clone()),
