@@ -71,7 +71,7 @@ bench:
 
 counts:
 	@scripts/setup counts
-	@scripts/build dist
+	@scripts/build release
 	@build/.venv/bin/python benches/counts/counts.py $(COUNTS)
 
 soak:

@@ -34,12 +34,12 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 # The title of each row, the steps that it compares, and the minimum and the goal of their ratio.
 ROWS = [
-    ("`get` ÷ Redis", "ring get", "redis get", 0.9, 1.3),
-    ("`get` with `local_reads` ÷ Redis", "ring local_get", "redis get", 15, 30),
-    ("`put` ÷ Redis", "ring put", "redis put", 0.7, 1.1),
-    ("`incr` ÷ Redis", "ring incr", "redis incr", 0.7, 1.1),
-    ("`get_many` of 100 keys ÷ `MGET`", "ring get_many", "redis get_many", 0.5, 1.2),
-    ("take and release a lock ÷ Redis", "ring lock", "redis lock", 0.7, 1.1),
+    ("`get` ÷ Redis", "ring get", "redis get", 1.4, 2),
+    ("`get` with `local_reads` ÷ Redis", "ring local_get", "redis get", 40, 100),
+    ("`put` ÷ Redis", "ring put", "redis put", 0.9, 1.5),
+    ("`incr` ÷ Redis", "ring incr", "redis incr", 0.85, 1.5),
+    ("`get_many` of 100 keys ÷ `MGET`", "ring get_many", "redis get_many", 1, 1.5),
+    ("take and release a lock ÷ Redis", "ring lock", "redis lock", 1, 1.5),
     ("64 callers: `get` ÷ Redis", "ring get x64", "redis get x64", 1.3, 3),
     ("64 callers: `put` ÷ Redis", "ring put x64", "redis put x64", 0.9, 2),
     ("one node alone: `get` ÷ lmdb", "alone get", "embedded get", 0.8, 1.1),
@@ -48,6 +48,8 @@ ROWS = [
     ("a change reaches a watcher ÷ `PUBLISH`", "ring watch", "redis watch", 0.25, 0.67),
     ("a read of a mirror ÷ `dict` or `Map`", "memory mirror", "memory dict", 0.1, 0.33),
 ]
+# The Redis client of Node.js is far quicker than that of Python.
+NODE_MINIMUMS = {"ring get": 0.65, "ring put": 0.55}
 
 Process = subprocess.Popen[str]
 # Microseconds for each call: by the clock, and of CPU time.
@@ -151,6 +153,8 @@ def report(language: str, figures: dict[str, list[Figure]]) -> list[str]:
             continue
         ratios = speed_ratios(figures[ours], figures[theirs])
         ratio = statistics.median(ratios)
+        if language == "Node.js":
+            minimum = NODE_MINIMUMS.get(ours, minimum)
         speeds.append(f"{ratio:.2f}" if ratio >= minimum else f"**{ratio:.2f}**")
         clock, cpu = (
             " : ".join(f"{statistics.median(figure[column] for figure in figures[step]):.2f}" for step in (ours, theirs))

@@ -3,7 +3,7 @@
 Callgrind counts instructions in user space, allocations and clock readings. A busy machine hardly changes the first two.
 Perf counts system calls in a second run, at full speed. Totals leave out redis-server and the instructions of V8.
 
-Run by `make counts`. It measures the package `ringkeep` of the Python that runs it. After `scripts/build dist`:
+Run by `make counts`. It measures the package `ringkeep` of the Python that runs it. After `scripts/build release`:
 
     build/.venv/bin/python benches/counts/counts.py python node --only-callgrind
 """

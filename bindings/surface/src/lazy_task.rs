@@ -1,9 +1,11 @@
 //! A task that the runtime gets only at its first wake-up. An operation that has sent its request from the caller's
-//! thread then wakes no other thread before the answer arrives.
+//! thread then wakes no other thread before the answer arrives. Operations whose answers arrive together end in one task.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Wake;
+use std::task::{Context, Waker};
 
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::sync::Mutex;
@@ -12,11 +14,11 @@ use tokio::task::AbortHandle;
 
 /// The waker of an operation's first poll, and the handle that cancels it.
 pub(crate) struct LazyTask {
-    runtime: Handle,
+    runner: Arc<Runner>,
     state: Mutex<State>,
 }
 
-/// In the first three states, the caller's thread still has the future.
+/// In the first three states, the caller's thread or the runner has the future.
 enum State {
     New,
     Woken,
@@ -32,16 +34,16 @@ impl fmt::Debug for LazyTask {
 }
 
 impl LazyTask {
-    pub(crate) fn new(runtime: &Handle) -> Arc<Self> {
+    pub(crate) fn new(runner: &Arc<Runner>) -> Arc<Self> {
         Arc::new(Self {
-            runtime: runtime.clone(),
+            runner: Arc::clone(runner),
             state: Mutex::new(State::New),
         })
     }
 
     /// A task that runs as soon as it has its future.
-    pub(crate) fn woken(runtime: &Handle) -> Arc<Self> {
-        let task = Self::new(runtime);
+    pub(crate) fn woken(runner: &Arc<Runner>) -> Arc<Self> {
+        let task = Self::new(runner);
         task.wake_by_ref();
         task
     }
@@ -53,7 +55,7 @@ impl LazyTask {
             *state = State::Waiting(future);
             return;
         }
-        let spawned = self.runtime.spawn(future).abort_handle();
+        let spawned = self.runner.runtime.spawn(future).abort_handle();
         if let State::Canceled = *state {
             spawned.abort();
         }
@@ -65,7 +67,7 @@ impl LazyTask {
         let mut state = self.state.lock();
         match std::mem::replace(&mut *state, State::Canceled) {
             State::New | State::Woken | State::Canceled => {}
-            State::Waiting(future) => self.runtime.spawn(future).abort(),
+            State::Waiting(future) => self.runner.runtime.spawn(future).abort(),
             State::Spawned(spawned) => spawned.abort(),
         }
     }
@@ -80,8 +82,60 @@ impl Wake for LazyTask {
         let mut state = self.state.lock();
         *state = match std::mem::replace(&mut *state, State::Woken) {
             State::New => State::Woken,
-            State::Waiting(future) => State::Spawned(self.runtime.spawn(future).abort_handle()),
+            State::Waiting(future) => {
+                self.runner.push(Arc::clone(self), future);
+                State::Woken
+            }
             unchanged => unchanged,
         };
+    }
+}
+
+/// Polls operations once after their first wake-up. Those that do not end then get a task of their own.
+pub(crate) struct Runner {
+    pub(crate) runtime: Handle,
+    woken: Mutex<Vec<(Arc<LazyTask>, BoxFuture<'static, ()>)>>,
+}
+
+impl fmt::Debug for Runner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Runner")
+    }
+}
+
+impl Runner {
+    pub(crate) fn new(runtime: Handle) -> Arc<Self> {
+        Arc::new(Self {
+            runtime,
+            woken: Mutex::default(),
+        })
+    }
+
+    fn push(self: &Arc<Self>, task: Arc<LazyTask>, future: BoxFuture<'static, ()>) {
+        let mut woken = self.woken.lock();
+        if woken.is_empty() {
+            let runner = Arc::clone(self);
+            self.runtime.spawn(async move { runner.run() });
+        }
+        woken.push((task, future));
+    }
+
+    fn run(&self) {
+        let woken = std::mem::take(&mut *self.woken.lock());
+        for (task, mut future) in woken {
+            if matches!(*task.state.lock(), State::Canceled) {
+                continue;
+            }
+            // The future reports its own panic when it is dropped.
+            let _panicked = catch_unwind(AssertUnwindSafe(move || {
+                if future
+                    .as_mut()
+                    .poll(&mut Context::from_waker(Waker::noop()))
+                    .is_pending()
+                {
+                    task.start(future);
+                }
+            }));
+        }
     }
 }

@@ -47,6 +47,8 @@ struct Open<T> {
     retry: Option<String>,
     /// Whether it was polled. It may then have had an effect, so a close waits for it instead of refusing it.
     has_begun: bool,
+    /// The waker of the last poll, if that was the one of a calling thread.
+    parked_by: Option<Waker>,
 }
 
 impl<T> fmt::Debug for Op<T> {
@@ -112,6 +114,7 @@ impl<T: Send + 'static> Op<T> {
                 kind,
                 retry: None,
                 has_begun: false,
+                parked_by: None,
             })),
             Err(error) => {
                 leak_if_forked(scope, future);
@@ -137,10 +140,15 @@ impl<T: Send + 'static> Op<T> {
         let _inside = scope.handle().enter();
         Parker::of_this_thread(|parker, waker| {
             let mut context = Context::from_waker(waker);
+            let mut is_due = !open
+                .parked_by
+                .as_ref()
+                .is_some_and(|known| known.will_wake(waker));
             loop {
-                if let Poll::Ready(result) = Open::poll(&mut open.future, &mut context) {
+                if is_due && let Poll::Ready(result) = Open::poll(&mut open.future, &mut context) {
                     return result;
                 }
+                is_due = true;
                 // False if the time has passed without a wake-up.
                 if !parker.park() {
                     interrupted()?;
@@ -163,10 +171,13 @@ impl<T: Send + 'static> Op<T> {
         if let Err(error) = open.check() {
             return Ok(Err(error));
         }
-        match open.begin(Waker::noop()) {
+        Parker::of_this_thread(|_, waker| match open.begin(waker) {
             Poll::Ready(result) => Ok(result),
-            Poll::Pending => Err(Self(Body::Open(open))),
-        }
+            Poll::Pending => {
+                open.parked_by = Some(waker.clone());
+                Err(Self(Body::Open(open)))
+            }
+        })
     }
 
     /// Polls the operation once on this thread and moves it to the runtime if it is still pending. `done`
@@ -180,7 +191,7 @@ impl<T: Send + 'static> Op<T> {
             Body::Ended(result) => return Started::Ready(result),
             Body::Open(open) => open,
         };
-        let task = LazyTask::new(open.scope.handle());
+        let task = LazyTask::new(&open.scope.runner);
         match open.first_poll(queue, &task) {
             Poll::Ready(result) => Started::Ready(result),
             Poll::Pending => match open.continue_in(task, queue, done) {
@@ -255,7 +266,7 @@ impl<T: Send + 'static> Op<T> {
         let scope = Arc::clone(&open.scope);
         let _slot = (open.kind != Kind::Lifecycle).then(|| OperationSlot::take(&scope.in_flight));
         open.check()?;
-        let task = LazyTask::new(open.scope.handle());
+        let task = LazyTask::new(&open.scope.runner);
         match open.first_poll(queue, &task) {
             Poll::Ready(result) => {
                 queue.push(Box::new(move || done(result)));
@@ -346,7 +357,7 @@ impl<T> Open<T> {
         self.begin(&Waker::from(Arc::clone(task)))
     }
 
-    /// Polls on the thread of the caller. After a waker that does nothing, the caller must poll again at once.
+    /// Polls on the thread of the caller.
     fn begin(&mut self, waker: &Waker) -> Poll<Result<T>> {
         self.has_begun = true;
         let _inside = self.scope.handle().enter();
@@ -360,7 +371,7 @@ impl<T: Send + 'static> Open<T> {
         queue: &Arc<Queue>,
         done: F,
     ) -> Result<Ticket, (Error, F)> {
-        let task = LazyTask::woken(self.scope.handle());
+        let task = LazyTask::woken(&self.scope.runner);
         self.continue_in(task, queue, done)
     }
 

@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 
 use crate::delivery::Delivery;
 use crate::in_flight::InFlight;
+use crate::lazy_task::Runner;
 use crate::queue::Queue;
 use crate::{fork, runtime};
 
@@ -21,7 +22,7 @@ const ENDED: u8 = 2;
 #[derive(Debug)]
 pub(crate) struct Scope {
     pid: u32,
-    handle: Handle,
+    pub(crate) runner: Arc<Runner>,
     state: AtomicU8,
     pub(crate) in_flight: InFlight,
     delivery: Mutex<Option<Delivery>>,
@@ -35,7 +36,7 @@ impl Scope {
     pub(crate) fn new(threads: u32) -> Result<Arc<Self>> {
         Ok(Arc::new(Self {
             pid: fork::pid(),
-            handle: runtime::handle(threads)?,
+            runner: Runner::new(runtime::handle(threads)?),
             state: AtomicU8::new(OPEN),
             in_flight: InFlight::default(),
             delivery: Mutex::new(None),
@@ -44,7 +45,7 @@ impl Scope {
     }
 
     pub(crate) fn handle(&self) -> &Handle {
-        &self.handle
+        &self.runner.runtime
     }
 
     /// Whether this is a forked child of the process that opened the store.

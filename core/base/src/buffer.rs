@@ -25,6 +25,13 @@ pub fn with_capacity(bytes: usize) -> Vec<u8> {
 /// Like `Vec::reserve`.
 #[inline]
 pub fn reserve(buffer: &mut Vec<u8>, additional: usize) {
+    if buffer.capacity() - buffer.len() < additional {
+        grow(buffer, additional);
+    }
+}
+
+#[cold]
+fn grow(buffer: &mut Vec<u8>, additional: usize) {
     let bytes = buffer.len() + additional;
     if buffer.capacity() < MAPPED_BYTES_MIN && needs_mapping(bytes) {
         let mut larger = mapped(bytes);

@@ -91,6 +91,12 @@ impl Deadline {
         tokio::time::Instant::now().saturating_duration_since(self.made)
     }
 
+    /// The time that remains at the moment at which another deadline was set. It reads no clock.
+    #[must_use]
+    pub fn remaining_at(self, other: Self) -> Duration {
+        self.passes.saturating_duration_since(other.made)
+    }
+
     /// When the deadline was set.
     #[must_use]
     pub fn made(self) -> tokio::time::Instant {

@@ -1,13 +1,12 @@
 //! A command with its arguments.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::reply::Done;
 use super::table::{Command, Rights, Spec, takes};
 use super::view::{Expiry, FoundValue, View};
+use crate::Keys;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner;
@@ -21,8 +20,6 @@ const NUMBER_BYTES_MAX: usize = 20;
 
 /// The arguments of a command, without its name.
 pub type Arguments = SmallVec<[Bytes; 2]>;
-/// The commands of one transaction. Each attempt to send them shares this list.
-pub type Calls = Arc<[Call]>;
 
 /// A command with its arguments.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -201,7 +198,9 @@ impl Call {
     /// # Errors
     /// `InvalidArgument`.
     pub fn validate(&self, key_bytes_max: usize) -> Result<()> {
-        let Spec { name, arity, .. } = self.command.spec();
+        let Spec {
+            name, arity, keys, ..
+        } = self.command.spec();
         if !takes(*arity, self.arguments.len() + 1) {
             return Err(Error::invalid(format!(
                 "wrong number of arguments for '{name}' command"
@@ -214,9 +213,17 @@ impl Call {
                 Restore | Revert | Acquire | Renew | Release | Collect
             ) && is_inner_key(key)
         };
-        self.keys()
-            .filter(|key| !is_allowed(key))
-            .try_for_each(|key| check_key(key, key_bytes_max))
+        let check = |key: &Bytes| {
+            if is_allowed(key) {
+                Ok(())
+            } else {
+                check_key(key, key_bytes_max)
+            }
+        };
+        match keys {
+            Keys::First => check(self.key()),
+            _ => self.keys().try_for_each(check),
+        }
     }
 
     /// The expiry of a value that replaces a changed one.

@@ -7,6 +7,7 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod call;
+mod calls;
 pub mod collections;
 mod decimal;
 mod expiry;
@@ -23,9 +24,10 @@ mod table;
 mod view;
 
 pub use call::{
-    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Expected, check_key, check_value,
-    is_inner_key, number, rights,
+    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Expected, check_key, check_value, is_inner_key,
+    number, rights,
 };
+pub use calls::Calls;
 pub use decimal::Decimal;
 pub use lines::{Demand, GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
 pub use locks::{LOCK_MARK, PERMITS_MAX};

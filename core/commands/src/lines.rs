@@ -206,7 +206,7 @@ impl Lines {
     /// leaves instead, and the reply is null.
     ///
     /// # Errors
-    /// `Overloaded` if the account of the client has no room.
+    /// `Overloaded` if the node has no memory for further waiters.
     pub fn join(
         &mut self,
         topic: &[u8],

@@ -96,8 +96,7 @@ impl Backend for NodeCore {
             } else {
                 let owner = self.owner()?;
                 let newest = self.topology.unstored_or(stored);
-                // Boxed, so that the future of a local operation stays small.
-                Box::pin(self.router.transact(&request, newest, Some(&owner))).await
+                self.router.transact(&request, newest, Some(&owner)).await
             };
             if guard.is_some() && !lacks_room(&ended) {
                 self.note_latency(&request, &ended);

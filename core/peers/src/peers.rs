@@ -361,16 +361,18 @@ impl Peers {
         request: Request,
         deadline: Deadline,
     ) -> Result<Response> {
-        self.start_call(node, request, deadline).await
+        self.start_call(node, request, deadline)
+            .await
+            .unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
     }
 
-    /// Like `call`, but it sends at once. So its future does not hold the request.
+    /// Like `call`, but it sends at once, and returns the slot for the reply.
     pub(super) fn start_call(
         &self,
         node: NodeNumber,
         request: Request,
         deadline: Deadline,
-    ) -> impl Future<Output = Result<Response>> + use<> {
+    ) -> oneshot::Receiver<Result<Response>> {
         let (sender, reply) = oneshot::channel();
         self.submit(
             node,
@@ -378,11 +380,7 @@ impl Peers {
             deadline,
             Box::new(move |result| drop(sender.send(result))),
         );
-        async move {
-            reply
-                .await
-                .unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
-        }
+        reply
     }
 
     /// Like `call`, for a request that the member may hold back. Its silence says nothing about the member's health.

@@ -38,7 +38,7 @@ pub struct Router {
     pub(super) peers: Arc<Peers>,
     pub(super) source: Arc<dyn TopologySource>,
     pub(super) data_centre: Option<String>,
-    try_timeout: Duration,
+    pub(super) try_timeout: Duration,
 }
 
 /// Outcome of a request to one member.

@@ -3,6 +3,7 @@
 //! waits until it is durable. All calls block, except for the futures that wait for durability or damage.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use crate::key::{Bounds, DATA, STRONG, is_own};
-use ringkeep_base::buffer;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Durability;
@@ -22,6 +22,8 @@ pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 /// Maximum size of one batch in bytes, keys and values together.
 pub const BATCH_BYTES_MAX: usize = 256 << 20;
 
+/// The usual bytes of a change in the buffer of its batch.
+const JOINED_BYTES: usize = 112;
 /// A disk hangs if a sync takes this long. A node can do without its disk for a little longer (`clock_lease_ms`).
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -35,21 +37,30 @@ impl fmt::Display for Lsn {
     }
 }
 
-/// One change of one key: `None` deletes it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Operation {
+/// One change of one key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Operation<'a> {
     /// The full engine key, including its leading space byte.
-    pub key: Bytes,
+    pub key: &'a [u8],
     /// The new value, or `None` to delete the key.
-    pub value: Option<Bytes>,
+    pub value: Option<&'a [u8]>,
+    /// The same value, if the engine can keep it without a copy.
+    pub(crate) shared: Option<&'a Bytes>,
+}
+
+/// A key or a value of a batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Part {
+    /// It lies in the buffer of the batch.
+    Joined(Range<usize>),
+    Shared(Bytes),
 }
 
 /// An atomic list of changes, applied in order: the last change of a key wins.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Batch {
-    operations: SmallVec<[Operation; 2]>,
-    /// Free space for `concat`.
-    space: BytesMut,
+    operations: SmallVec<[(Part, Option<Part>); 2]>,
+    buffer: Vec<u8>,
     frees_space: bool,
     buffered: bool,
 }
@@ -63,33 +74,53 @@ impl Batch {
 
     /// Adds a put.
     pub fn put(&mut self, key: Bytes, value: Bytes) {
-        self.operations.push(Operation {
-            key,
-            value: Some(value),
-        });
+        self.operations
+            .push((Part::Shared(key), Some(Part::Shared(value))));
     }
 
-    /// Joins the parts of a key or a small value for this batch. They share a few allocations.
-    pub fn concat(&mut self, parts: &[&[u8]]) -> Bytes {
-        let length = parts.iter().map(|part| part.len()).sum::<usize>();
-        if self.space.capacity() < length {
-            // Most batches are small. Allocations above a kilobyte take the slow path of the allocator.
-            let usual = if self.operations.len() < 2 {
-                320
-            } else {
-                1_024
-            };
-            self.space = BytesMut::with_capacity(length.max(usual));
+    /// Makes room for this many further changes.
+    pub fn reserve(&mut self, count: usize) {
+        self.operations.reserve(count);
+        self.buffer.reserve(count * JOINED_BYTES);
+    }
+
+    /// Adds a put, or a delete, of a key that consists of these parts.
+    #[inline]
+    pub fn change_joined(&mut self, key: [&[u8]; 2], value: Option<Bytes>) {
+        let key = self.join(key);
+        self.operations.push((key, value.map(Part::Shared)));
+    }
+
+    /// Adds a put of a key and a small value that consist of these parts.
+    #[inline]
+    pub fn put_joined(&mut self, key: [&[u8]; 2], value: [&[u8]; 2]) {
+        let key = self.join(key);
+        let value = self.join(value);
+        self.operations.push((key, Some(value)));
+    }
+
+    #[inline]
+    fn join(&mut self, [first, second]: [&[u8]; 2]) -> Part {
+        let start = self.buffer.len();
+        if self.buffer.capacity() == 0 {
+            self.buffer = Vec::with_capacity(2 * JOINED_BYTES);
         }
-        for part in parts {
-            self.space.extend_from_slice(part);
+        self.buffer.extend_from_slice(first);
+        self.buffer.extend_from_slice(second);
+        Part::Joined(start..self.buffer.len())
+    }
+
+    #[inline]
+    fn bytes<'a>(&'a self, part: &'a Part) -> &'a [u8] {
+        match part {
+            Part::Joined(range) => self.buffer.get(range.clone()).unwrap_or_default(),
+            Part::Shared(bytes) => bytes,
         }
-        self.space.split().freeze()
     }
 
     /// Adds a delete. Deleting a missing key is not an error.
     pub fn delete(&mut self, key: Bytes) {
-        self.operations.push(Operation { key, value: None });
+        self.operations.push((Part::Shared(key), None));
     }
 
     /// Marks the batch as one that frees space sooner or later, as a delete does. Full disks accept it.
@@ -111,40 +142,28 @@ impl Batch {
     /// Whether the batch may wait in the buffer. The node's metadata has files of its own, which must not be
     /// ahead of the log.
     pub(super) fn may_be_buffered(&self) -> bool {
-        self.buffered
-            && !self
-                .operations
-                .iter()
-                .any(|operation| is_own(&operation.key))
+        self.buffered && !self.operations().any(|operation| is_own(operation.key))
     }
 
     /// Whether a full disk accepts the batch: it frees space, or it writes no user data (metadata and hints).
     pub(super) fn uses_reserve(&self) -> bool {
-        let puts_user_data = |operation: &Operation| {
+        let puts_user_data = |operation: Operation<'_>| {
             operation.value.is_some() && matches!(operation.key.first(), Some(&DATA | &STRONG))
         };
-        self.frees_space || !self.operations.iter().any(puts_user_data)
+        self.frees_space || !self.operations().any(puts_user_data)
     }
 
     /// The changes, in order.
     #[must_use]
-    pub fn operations(&self) -> &[Operation] {
-        &self.operations
-    }
-
-    pub(super) fn into_operations(self) -> impl Iterator<Item = Operation> {
-        self.operations.into_iter()
-    }
-
-    /// Copies the values, because they may be slices of much larger network buffers.
-    pub(super) fn copy_values(&mut self) {
-        for value in self
-            .operations
-            .iter_mut()
-            .filter_map(|operation| operation.value.as_mut())
-        {
-            *value = buffer::copy(value);
-        }
+    pub fn operations(&self) -> impl ExactSizeIterator<Item = Operation<'_>> {
+        self.operations.iter().map(|(key, value)| Operation {
+            key: self.bytes(key),
+            value: value.as_ref().map(|value| self.bytes(value)),
+            shared: match value {
+                Some(Part::Shared(value)) => Some(value),
+                _ => None,
+            },
+        })
     }
 
     /// The number of changes.
@@ -162,7 +181,7 @@ impl Batch {
     /// Rejects batches that exceed the limits or write to the engine's private key space.
     pub(super) fn check(&self) -> Result<()> {
         let mut bytes = 0_usize;
-        for operation in &self.operations {
+        for operation in self.operations() {
             if operation.key.is_empty() || operation.key.len() > KEY_BYTES_MAX {
                 let length = operation.key.len();
                 return Err(Error::invalid(format!(
@@ -174,7 +193,7 @@ impl Batch {
                     "the engine's own key space is not written from outside",
                 ));
             }
-            bytes += operation.key.len() + operation.value.as_ref().map_or(0, Bytes::len);
+            bytes += operation.key.len() + operation.value.map_or(0, <[u8]>::len);
         }
         if bytes > BATCH_BYTES_MAX {
             return Err(Error::invalid(format!(
@@ -186,7 +205,7 @@ impl Batch {
 }
 
 /// The error of a write to a range that was dropped.
-pub(super) fn dropped(key: &Bytes) -> Error {
+pub(super) fn dropped(key: &[u8]) -> Error {
     Error::invalid(format!("key {key:02x?} lies in a range that was dropped"))
 }
 

@@ -10,8 +10,7 @@ use bytes::Bytes;
 
 use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, ScanPage, dropped};
 use super::key::Bounds;
-use super::memory_map::{Map, PendingWrite, size_of_all};
-use super::tree_key::TreeKey;
+use super::memory_map::{Map, PendingWrite};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
@@ -23,8 +22,6 @@ const DROPPED_MAX: usize = 64;
 /// Maximum number of unsynced batches. Beyond it the oldest become durable, as an operating system would do.
 const PENDING_MAX: usize = 16_384;
 
-/// The memory of an entry besides its key and value: its place in a tree with half-empty nodes, and its allocation.
-const ENTRY_BYTES: u64 = 160;
 /// Caches shrink once this much of the memory is used. A node warns at 80%.
 const CACHED_PERCENT: u64 = 70;
 
@@ -36,8 +33,7 @@ pub struct MemoryDisk(Arc<Mutex<State>>);
 struct State {
     /// The data that readers see.
     current: Map,
-    /// Size of `current` in bytes. Kept up to date, so that `stats` does not have to count under the lock.
-    bytes: u64,
+
     /// The limit for the memory of `current`.
     bytes_max: Option<u64>,
     /// Whether a machine crash loses unsynced batches. If not, `durable` and `pending` stay empty.
@@ -74,7 +70,7 @@ impl Default for State {
     fn default() -> Self {
         Self {
             current: Map::new(),
-            bytes: 0,
+
             bytes_max: None,
             loses_unsynced: true,
             durable: Map::new(),
@@ -103,23 +99,16 @@ impl Default for State {
 impl State {
     /// Refuses writes to dropped ranges, as the disk engine does.
     fn check(&self, batch: &Batch) -> Result<()> {
-        let is_dropped = |key: &Bytes| {
-            self.dropped
-                .iter()
-                .any(|(_, range)| range.from <= *key && *key < range.to)
-        };
+        let is_dropped = |key: &[u8]| self.dropped.iter().any(|(_, range)| range.contains(key));
         let refused = batch
             .operations()
-            .iter()
-            .find(|operation| is_dropped(&operation.key));
-        refused.map_or(Ok(()), |operation| Err(dropped(&operation.key)))
+            .find(|operation| is_dropped(operation.key));
+        refused.map_or(Ok(()), |operation| Err(dropped(operation.key)))
     }
 
     fn push(&mut self, change: PendingWrite) -> Lsn {
-        let pending = self.loses_unsynced.then(|| change.clone());
-        let (added, removed) = change.apply_to(&mut self.current);
-        self.bytes = self.bytes + added - removed;
-        if let Some(change) = pending {
+        self.current.apply(&change);
+        if self.loses_unsynced {
             if let PendingWrite::Drop(from, to) = &change {
                 let range = Bounds {
                     from: from.clone(),
@@ -149,7 +138,7 @@ impl State {
     /// Makes the oldest `count` pending changes durable.
     fn write_back(&mut self, count: usize) {
         for change in self.pending.drain(..count) {
-            change.apply_to(&mut self.durable);
+            self.durable.apply(&change);
         }
         self.buffered = self.buffered.min(self.pending.len());
     }
@@ -162,9 +151,8 @@ impl State {
         self.dropped.retain(|(lsn, _)| *lsn <= applied);
         self.current = self.durable.clone();
         for change in &self.pending {
-            change.clone().apply_to(&mut self.current);
+            self.current.apply(change);
         }
-        self.bytes = size_of_all(&self.current);
     }
 
     /// Ends the process that has the disk open.
@@ -176,13 +164,9 @@ impl State {
         }
     }
 
-    /// The used part of the limit.
-    fn used(&self) -> u64 {
-        self.bytes + self.current.len() as u64 * ENTRY_BYTES
-    }
-
     fn percent(&self) -> Option<u64> {
-        self.bytes_max.map(|most| self.used() * 100 / most.max(1))
+        self.bytes_max
+            .map(|most| self.current.memory() * 100 / most.max(1))
     }
 
     fn sync(&mut self) {
@@ -258,7 +242,7 @@ impl MemoryDisk {
         let state = self.0.lock();
         Self(Arc::new(Mutex::new(State {
             current: state.current.clone(),
-            bytes: state.bytes,
+
             loses_unsynced: state.loses_unsynced,
             durable: if state.loses_unsynced {
                 state.current.clone()
@@ -366,15 +350,15 @@ impl Engine for MemoryEngine {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let mut state = self.state()?;
-        let value = state.current.get(&TreeKey::new(key)).cloned();
+        let value = state.current.get(key);
         let bytes = value.as_ref().map_or(0, Bytes::len);
         state.bytes_read += bytes as u64;
         Ok(value)
     }
 
-    fn apply(&self, mut batch: Batch) -> Result<Lsn> {
+    fn apply(&self, batch: Batch) -> Result<Lsn> {
         batch.check()?;
-        batch.copy_values();
+
         let mut state = self.writable(batch.uses_reserve(), batch.may_be_buffered())?;
         if state.percent() >= Some(100) && !batch.uses_reserve() {
             let text = "the node's memory is full: delete keys, or raise memory_bytes";
@@ -419,17 +403,17 @@ impl Engine for MemoryEngine {
             return Ok(page);
         }
         let mut bytes = 0;
-        for (key, value) in state
-            .current
-            .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
+        for (key, value) in
+            state
+                .current
+                .range(from, Bound::Excluded(to), items_max.saturating_add(1))
         {
             if page.items.len() >= items_max || (bytes >= bytes_max && !page.items.is_empty()) {
                 page.more = true;
                 break;
             }
-            bytes += key.bytes().len() + value.len();
-            page.items
-                .push((Bytes::copy_from_slice(key.bytes()), value.clone()));
+            bytes += key.len() + value.len();
+            page.items.push((key, value));
         }
         state.bytes_read += bytes as u64;
         Ok(page)
@@ -451,7 +435,8 @@ impl Engine for MemoryEngine {
 
     fn room_for_caches(&self, held: u64) -> u64 {
         let state = self.disk.0.lock();
-        let room = |most: u64| (held + most / 100 * CACHED_PERCENT).saturating_sub(state.used());
+        let room =
+            |most: u64| (held + most / 100 * CACHED_PERCENT).saturating_sub(state.current.memory());
         state.bytes_max.map_or(u64::MAX, room)
     }
 
@@ -460,7 +445,7 @@ impl Engine for MemoryEngine {
         EngineStats {
             applied: state.applied,
             synced: state.synced(),
-            memory_bytes: state.bytes,
+            memory_bytes: state.current.bytes,
             is_full: state.full || state.percent() >= Some(100),
             memory_percent: state.percent(),
             is_failing: state.failing,
@@ -511,7 +496,6 @@ impl Engine for MemoryEngine {
                 state.current = Map::new();
                 state.durable = Map::new();
                 state.pending = VecDeque::new();
-                state.bytes = 0;
             }
         }
         Ok(())

@@ -1,14 +1,16 @@
-//! The map in which an engine in memory keeps its data, and the changes to it.
+//! The map in which an engine in memory keeps its data, and the changes to it. It is a memtable without tombstones.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::engine::{Batch, Operation};
-use super::tree_key::TreeKey;
+use super::engine::Batch;
+use crate::disk::table::{MemoryTable, hash};
 
-pub(super) type Map = BTreeMap<TreeKey, Bytes>;
+/// The most entries that are read from the table at a time.
+const PAGE_ITEMS_MAX: usize = 64;
+/// The memory of an entry beyond the estimate of its table, whose slots are half empty after they have doubled.
+const SPARE_BYTES: u64 = 16;
 
 #[derive(Clone, Debug)]
 pub(super) enum PendingWrite {
@@ -16,48 +18,90 @@ pub(super) enum PendingWrite {
     Drop(Bytes, Bytes),
 }
 
-impl PendingWrite {
-    /// Applies the change to a map. Returns the bytes added and removed.
-    pub(super) fn apply_to(self, map: &mut Map) -> (u64, u64) {
-        let mut added = 0;
-        let mut removed = 0;
-        match self {
-            Self::Batch(batch) => {
-                for Operation { key, value } in batch.into_operations() {
-                    let before = match value {
-                        Some(value) => {
-                            added += size(&key, &value);
-                            // A clone would allocate a reference counter for each value.
-                            map.insert(TreeKey::new(&key), value)
-                        }
-                        None => map.remove(&TreeKey::new(&key)),
-                    };
-                    removed += before.map_or(0, |before| size(&key, &before));
+#[derive(Debug)]
+pub(super) struct Map {
+    table: Box<MemoryTable>,
+    count: u64,
+    /// The size of all keys and values.
+    pub(super) bytes: u64,
+}
+
+impl Map {
+    pub(super) fn new() -> Self {
+        Self {
+            table: Box::new(MemoryTable::new()),
+            count: 0,
+            bytes: 0,
+        }
+    }
+
+    /// The approximate memory of all entries.
+    pub(super) fn memory(&self) -> u64 {
+        self.table.bytes() + self.count * SPARE_BYTES
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.table.get(hash(key), key)?
+    }
+
+    /// The entries from a key on, in order. The caller expects to need this many.
+    pub(super) fn range<'a>(
+        &'a self,
+        from: &[u8],
+        to: Bound<&'a [u8]>,
+        expected: usize,
+    ) -> impl Iterator<Item = (Bytes, Bytes)> + use<'a> {
+        let items = expected.clamp(1, PAGE_ITEMS_MAX);
+        let mut next = Some(Bound::Included(Bytes::copy_from_slice(from)));
+        let pages = std::iter::from_fn(move || {
+            let page = self
+                .table
+                .page(next.take()?.as_ref().map(|key| &**key), to, items);
+            next = page.after.map(Bound::Excluded);
+            Some(page.entries)
+        });
+        pages
+            .flatten()
+            .filter_map(|(key, value)| Some((key, value?)))
+    }
+
+    pub(super) fn apply(&mut self, write: &PendingWrite) {
+        match write {
+            PendingWrite::Batch(batch) => {
+                for operation in batch.operations() {
+                    self.change(operation.key, operation.value);
                 }
             }
-            Self::Drop(from, to) => {
-                let bounds = (Bound::Included(&*from), Bound::Excluded(&*to));
-                let gone: Vec<TreeKey> = map
-                    .range::<[u8], _>(bounds)
-                    .map(|(key, _)| key.clone())
+            PendingWrite::Drop(from, to) => {
+                let keys: Vec<_> = self
+                    .range(from, Bound::Excluded(to), usize::MAX)
+                    .map(|(key, _)| key)
                     .collect();
-                for key in gone {
-                    removed += map
-                        .remove(&key)
-                        .map_or(0, |value| size(key.bytes(), &value));
+                for key in &keys {
+                    self.change(key, None);
                 }
             }
         }
-        (added, removed)
+    }
+
+    fn change(&mut self, key: &[u8], value: Option<&[u8]>) {
+        if let Some(value) = value {
+            self.count += 1;
+            self.bytes += (key.len() + value.len()) as u64;
+        }
+        if let Some(former) = self.table.replace(key, value) {
+            self.count -= 1;
+            self.bytes -= (key.len() + former) as u64;
+        }
     }
 }
 
-fn size(key: &[u8], value: &[u8]) -> u64 {
-    key.len() as u64 + value.len() as u64
-}
-
-pub(super) fn size_of_all(map: &Map) -> u64 {
-    map.iter()
-        .map(|(key, value)| size(key.bytes(), value))
-        .sum()
+impl Clone for Map {
+    fn clone(&self) -> Self {
+        let mut copy = Self::new();
+        for (key, value) in self.range(&[], Bound::Unbounded, usize::MAX) {
+            copy.change(&key, Some(&value));
+        }
+        copy
+    }
 }

@@ -24,7 +24,7 @@ fn a_faithful_disk_keeps_everything_once() {
     assert_eq!(engine.get(b"a").unwrap().as_deref(), Some(&b"1"[..]));
     assert_eq!(engine.stats().applied, engine.stats().synced);
     let state = disk.0.lock();
-    assert!(state.durable.is_empty() && state.pending.is_empty());
+    assert!(state.durable.bytes == 0 && state.pending.is_empty());
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
+use ringkeep_commands::Calls;
 
 use super::backend::Backend;
 use super::bucket::{Bucket, Resolved};
@@ -44,7 +45,7 @@ impl Bucket {
     #[doc(hidden)]
     pub fn run_together<'a>(
         &'a self,
-        calls: &'a [Call],
+        calls: &'a Calls,
     ) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
         Box::pin(async move {
             let Ok(resolved) = self.resolve() else {
@@ -62,7 +63,7 @@ impl Bucket {
     async fn together(
         &self,
         resolved: &Resolved,
-        calls: &[Call],
+        calls: &Calls,
         many: Many,
     ) -> Vec<Option<Result<Replied>>> {
         let mut results = Vec::new();
@@ -177,7 +178,7 @@ impl Bucket {
     pub(crate) async fn run_each(
         &self,
         resolved: &Resolved,
-        calls: &[Call],
+        calls: &Calls,
         mut many: Many,
     ) -> Vec<Result<Replied>> {
         if many.caller == Caller::EventLoop && calls.len() > BATCH_CALLS_MAX {
@@ -187,7 +188,7 @@ impl Bucket {
         }
         let mut results = self.together(resolved, calls, many).await;
         let mut singles = Vec::new();
-        for (result, call) in results.iter_mut().zip(calls) {
+        for (result, call) in results.iter_mut().zip(calls.iter()) {
             if result.is_none() {
                 let partition = resolved.partition(call.key());
                 singles.push(SingleCall {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use ringkeep_commands::Calls;
 
 use super::batches::Many;
 use super::bucket::{Bucket, Resolved, caller};
@@ -60,7 +61,7 @@ pub(super) async fn read(
     };
     if !resolved.settings()?.local_reads && resolved.n > 1 && resolved.topology.members.len() > 1 {
         // No value is at hand.
-        let calls: Vec<_> = keys.iter().cloned().map(Call::get).collect();
+        let calls: Calls = keys.iter().cloned().map(Call::get).collect();
         let replies = bucket.run_each(&resolved, &calls, many).await;
         let results = replies
             .into_iter()
@@ -81,7 +82,7 @@ pub(super) async fn read(
         );
     }
     let others = keys.iter().zip(&local).filter(|(_, found)| found.is_none());
-    let calls: Vec<_> = others.map(|(key, _)| Call::get(key.clone())).collect();
+    let calls: Calls = others.map(|(key, _)| Call::get(key.clone())).collect();
     let mut others = bucket.run_each(&resolved, &calls, many).await.into_iter();
     let mut next = || Some(others.next()?.and_then(|(reply, _)| strong::found(reply)));
     let results = local
@@ -117,7 +118,7 @@ pub(super) async fn put(
         };
         return each(bucket, "put", options.timeout, items, put).await;
     };
-    let calls: Vec<_> = items
+    let calls: Calls = items
         .into_iter()
         .map(|(key, value)| {
             resolved.sparing_collections(Call::put(key, value, expiry(options.ttl)))
@@ -138,5 +139,5 @@ pub(super) async fn put(
         Ok((_, version)) => Ok(strong::receipt(&resolved, call.key(), version)),
         Err(error) => Err(error.during("put")),
     };
-    results.into_iter().zip(&calls).map(receipt).collect()
+    results.into_iter().zip(calls.iter()).map(receipt).collect()
 }

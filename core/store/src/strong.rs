@@ -151,7 +151,7 @@ pub(super) fn transact<'a>(
     let calls = request
         .transactions
         .first()
-        .map(|only| Arc::clone(&only.calls))
+        .map(|only| only.calls.clone())
         .unwrap_or_default();
     let trace = request.trace;
     let deadline = request.deadline;

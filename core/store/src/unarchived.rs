@@ -58,6 +58,11 @@ struct Writes {
 impl Writes {
     /// Follows the wall clock, but goes on at the same pace if that steps back.
     fn read_clock(&mut self, env: &Env) -> u64 {
+        let (now_ms, _) = self.read_clocks(env);
+        now_ms
+    }
+
+    fn read_clocks(&mut self, env: &Env) -> (u64, Instant) {
         let wall_ms = env.unix_ms();
         let now = env.now();
         let (read_ms, read_at) = *self.reading.get_or_insert((wall_ms, now));
@@ -66,7 +71,7 @@ impl Writes {
         if wall_ms > paced_ms {
             self.reading = Some((wall_ms, now));
         }
-        wall_ms.max(paced_ms)
+        (wall_ms.max(paced_ms), now)
     }
 
     /// Doubts the writes so far, unless they belong to this timeline.
@@ -110,9 +115,10 @@ impl Unarchived {
     /// Notes a write that was sent in this timeline and with this deadline, and has its answer. The process may have been
     /// paused before it read that.
     pub(crate) fn note(&self, sent_in: Timeline, deadline: Deadline, env: &Env) {
-        let age_ms = u64::try_from(deadline.age().as_millis()).unwrap_or(u64::MAX);
         let mut writes = self.0.lock();
-        let now_ms = writes.read_clock(env);
+        let (now_ms, now) = writes.read_clocks(env);
+        let age_ms = u64::try_from(now.saturating_duration_since(deadline.made()).as_millis())
+            .unwrap_or(u64::MAX);
         writes.count += 1;
         let sent_ms = now_ms.saturating_sub(age_ms);
         writes.unconfirmed_ms = Some(sent_ms.min(writes.unconfirmed_ms.unwrap_or(sent_ms)));

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use ringkeep_base::hlc::Reading;
-use smallvec::{SmallVec, smallvec};
+use ringkeep_base::sync::Mutex;
 
 use super::StrongDeps;
 use super::execute::WriteSet;
 use super::leading::Leading;
 use super::locks::Checkpoints;
-use super::record::Record;
 use super::replicas::LocalReplicas;
 use super::replicate::Replicator;
 use super::shard::{Shard, State};
-use ringkeep_base::env::Deadline;
+use crate::leading::Message;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
@@ -28,6 +27,8 @@ pub(crate) struct Appender {
     deps: Arc<StrongDeps>,
     replicator: Arc<Replicator>,
     checkpoints: Arc<Checkpoints>,
+    /// The batches that wait for the next sync. `None` unless a task waits for the disk.
+    unsynced: Mutex<Option<Vec<Appended>>>,
 }
 
 impl Appender {
@@ -40,6 +41,7 @@ impl Appender {
             deps: Arc::clone(&replicas.deps),
             replicator: Arc::clone(replicator),
             checkpoints: Arc::clone(checkpoints),
+            unsynced: Mutex::default(),
         })
     }
 
@@ -60,7 +62,7 @@ impl Appender {
         id: ShardId,
         state: &mut State,
         version: Time,
-        changes: WriteSet,
+        mut changes: WriteSet,
         request: Option<(RequestId, &[u8])>,
         shares_write: bool,
     ) -> Result<Option<(Lsn, Position)>> {
@@ -78,25 +80,22 @@ impl Appender {
                 locks.push((key.clone(), lock));
             }
         }
-        let dated = |record: Record| Record {
-            version: if record.version > Time(0) {
-                record.version
-            } else {
-                version
-            },
-            ..record
-        };
-        let changes = changes
+        for record in changes
             .0
-            .into_iter()
-            .map(|(key, record)| (key, record.map(dated)));
+            .iter_mut()
+            .filter_map(|(_, record)| record.as_mut())
+        {
+            if record.version == Time(0) {
+                record.version = version;
+            }
+        }
         // No request is answered before the next sync, or before a follower has answered the next message. Both write
         // the buffer. Learners alone delay no answer.
         let is_alone = state.leading.as_ref().is_none_or(Leading::is_majority);
         let needs_store =
             self.deps.engine().durability() == Durability::Sync || is_alone && shares_write;
         let is_buffered = needs_store || !is_alone;
-        match state.lead(id, info, changes, is_buffered, self.deps.engine()) {
+        match state.lead(id, info, &changes.0, is_buffered, self.deps.engine()) {
             Ok(lsn) => {
                 for (key, lock) in &locks {
                     self.checkpoints.track_lock(id, state, key, *lock);
@@ -104,7 +103,7 @@ impl Appender {
                 if let Some(leading) = &mut state.leading {
                     self.replicator.unannounced.add(id, leading);
                     if !needs_store {
-                        leading.stored(version);
+                        leading.step(Message::Stored(version));
                     }
                 }
                 Ok(needs_store.then_some((lsn, position)))
@@ -124,92 +123,68 @@ impl Appender {
         }
     }
 
-    /// Waits until a batch of this leader is on its own disk.
-    pub(crate) async fn stored_within(
-        self: &Arc<Self>,
-        shard: &Arc<Shard>,
-        lsn: Lsn,
-        position: Position,
-        deadline: Deadline,
-    ) -> Result<()> {
-        let mut unstored = Unstored {
-            appender: self,
-            batches: smallvec![UnstoredBatch {
-                shard: Arc::clone(shard),
-                lsn,
-                position
-            }],
-        };
-        deadline.limit(unstored.store()).await?
+    /// Counts this node as an owner of these batches once they are durable. Nobody has to wait for that, because the
+    /// followers alone may be a majority.
+    pub(crate) fn store(self: &Arc<Self>, mut batches: Vec<Appended>) {
+        if self.deps.engine().durability() == Durability::Interval {
+            return note_stored(&batches, &self.deps.engine().write_buffered());
+        }
+        let mut unsynced = self.unsynced.lock();
+        if unsynced.is_none() {
+            self.deps.env.spawn(Arc::clone(self).sync());
+        }
+        unsynced.get_or_insert_default().append(&mut batches);
     }
 
-    /// Waits for the local disk, then counts this node as one owner that has these batches.
-    async fn store(&self, batches: &[UnstoredBatch]) -> Result<()> {
-        let Some(last) = batches.last() else {
-            return Ok(());
-        };
-        let written = match self.deps.engine().acknowledged(last.lsn) {
-            Some(stored) => stored.await.map(Ok)?,
-            None => self.deps.engine().write_buffered(),
-        };
-        for UnstoredBatch {
-            shard, position, ..
-        } in batches
-        {
-            let mut state = shard.state.lock();
-            if let Some(leading) = &mut state.leading
-                && leading.term == position.term
-            {
-                if written.is_ok() {
-                    leading.stored(position.version);
-                } else {
-                    // The next leader stores a batch of its own, and with it this one.
-                    state.leading = None;
-                }
-            }
+    /// Waits for the disk until no batch is left.
+    async fn sync(self: Arc<Self>) {
+        loop {
+            let batches = self.take_unsynced();
+            let Some(last) = batches.iter().map(|batch| batch.lsn).max() else {
+                return;
+            };
+            note_stored(&batches, &self.deps.engine().synced(last).await);
         }
-        written
+    }
+
+    fn take_unsynced(&self) -> Vec<Appended> {
+        let mut unsynced = self.unsynced.lock();
+        let batches = unsynced.take().unwrap_or_default();
+        if !batches.is_empty() {
+            *unsynced = Some(Vec::new());
+        }
+        batches
     }
 }
 
-pub(crate) struct UnstoredBatch {
+/// A batch of a leader that may not be on its disk yet.
+#[derive(Debug)]
+pub(crate) struct Appended {
     pub(crate) shard: Arc<Shard>,
     pub(crate) lsn: Lsn,
     pub(crate) position: Position,
 }
 
-/// The batches of a leader that are not on its disk yet. Later reads depend on them. So if the caller stops
-/// waiting, a task waits instead.
-pub(crate) struct Unstored<'a> {
-    appender: &'a Arc<Appender>,
-    pub(crate) batches: SmallVec<[UnstoredBatch; 1]>,
-}
-
-impl<'a> Unstored<'a> {
-    pub(crate) fn new(appender: &'a Arc<Appender>) -> Self {
-        Self {
-            appender,
-            batches: SmallVec::new(),
-        }
-    }
-
-    pub(crate) async fn store(&mut self) -> Result<()> {
-        self.appender.store(&self.batches).await?;
-        self.batches.clear();
-        Ok(())
-    }
-}
-
-impl Drop for Unstored<'_> {
-    fn drop(&mut self) {
-        if !self.batches.is_empty() {
-            let appender = Arc::clone(self.appender);
-            let batches = std::mem::take(&mut self.batches);
-            // If the disk fails, the next write reports it.
-            self.appender
-                .deps
-                .env
-                .spawn(async move { drop(appender.store(&batches).await) });
+fn note_stored(batches: &[Appended], stored: &Result<()>) {
+    for Appended {
+        shard, position, ..
+    } in batches
+    {
+        let mut state = shard.state.lock();
+        let Some(leading) = state
+            .leading
+            .as_mut()
+            .filter(|leading| leading.term == position.term)
+        else {
+            continue;
+        };
+        match stored {
+            Ok(()) => leading.step(Message::Stored(position.version)),
+            Err(error) => {
+                leading.fail_waiters(error);
+                // The next leader stores a batch of its own, and with it this one.
+                state.leading = None;
+            }
         }
     }
 }

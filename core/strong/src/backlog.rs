@@ -202,10 +202,11 @@ impl Backlog {
     }
 
     fn pop(&mut self) {
-        if let Some(oldest) = self.batches.pop_front() {
-            self.bytes -= bytes_of(&oldest);
-            self.unarchived.note(self.base, &oldest);
+        if let Some(oldest) = self.batches.front() {
+            self.bytes -= bytes_of(oldest);
+            self.unarchived.note(self.base, oldest);
             self.base = oldest.position();
+            self.batches.pop_front();
         }
     }
 
@@ -287,7 +288,7 @@ mod tests {
             bucket: BucketId(0),
         };
         crate::keys::put_entry(&mut batch, shard, 0, number, info);
-        batch.operations()[0].value.clone().unwrap()
+        Bytes::copy_from_slice(batch.operations().next().unwrap().value.unwrap())
     }
 
     fn position(round: u32, version: u64) -> Position {

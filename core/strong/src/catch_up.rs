@@ -126,7 +126,7 @@ impl Source<'_> {
         let page_bytes = page_bytes(urgent);
         let mut builder = Builder {
             source: self,
-            records: Vec::new(),
+            records: Records::new(),
             bytes: 0,
             page_bytes,
             bytes_max,
@@ -167,7 +167,7 @@ impl Source<'_> {
             since,
             position,
             page: None,
-            batches: Vec::new(),
+            batches: Default::default(),
             records,
         };
         if page.to.is_none() {

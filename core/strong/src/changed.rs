@@ -222,8 +222,7 @@ impl State {
         span.drain(..span.len().saturating_sub(TERMS_MAX));
         let generation = self.hard_state.generation;
         for (key, version) in &versions {
-            let version = batch.concat(&[&version.0.to_le_bytes()]);
-            batch.put(keys::changed(id, generation, key), version);
+            keys::put_changed(batch, id, generation, key, *version);
         }
         batch.put(keys::changed_span(id, generation), encode_positions(&span));
         Some(Noted {

@@ -63,6 +63,12 @@ impl Channel {
         self.insert(|shards| shards.push_back((shard, term)));
     }
 
+    pub(crate) fn extend(&self, queued: Vec<Queued>) {
+        if !queued.is_empty() {
+            self.insert(|shards| shards.extend(queued));
+        }
+    }
+
     /// Puts a shard first, so that its catch-up is completed before the next one begins.
     pub(crate) fn push_first(&self, shard: Arc<Shard>, term: Term) {
         self.insert(|shards| shards.push_front((shard, term)));
@@ -70,8 +76,8 @@ impl Channel {
 
     fn insert(&self, push: impl FnOnce(&mut VecDeque<Queued>)) {
         let mut shards = self.shards.lock();
+        let first = shards.is_empty();
         push(&mut shards);
-        let first = shards.len() == 1;
         drop(shards);
         // A sender takes all shards at once, so wake only one.
         if first {

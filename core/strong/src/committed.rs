@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::keys;
@@ -47,6 +46,20 @@ impl Unannounced {
     }
 }
 
+/// Committed versions that share a write to the engine.
+#[derive(Default)]
+pub(crate) struct Commits(Batch);
+
+impl Commits {
+    /// Stores them. The caller holds the locks of their shards.
+    pub(crate) fn store(&mut self, engine: &dyn Engine) {
+        if !self.0.is_empty() {
+            // A full disk must not stop the update that brought a version.
+            let _stored = engine.apply(std::mem::take(&mut self.0).buffered());
+        }
+    }
+}
+
 impl Replicator {
     /// Announces commits for as long as the node runs.
     pub(crate) async fn announce_commits(self: Arc<Self>) {
@@ -67,7 +80,9 @@ impl Replicator {
                 let Some(committed) = state.leading.as_ref().map(Leading::committed) else {
                     continue;
                 };
-                state.commit(id, committed, self.deps.engine());
+                let mut commits = Commits::default();
+                state.commit(id, committed, &mut commits);
+                commits.store(self.deps.engine());
                 let Some(leading) = &mut state.leading else {
                     continue;
                 };
@@ -84,16 +99,10 @@ impl Replicator {
 
 impl State {
     /// Records that the batches of this replica up to a version are committed.
-    pub(crate) fn commit(&mut self, id: ShardId, version: Time, engine: &dyn Engine) {
+    pub(crate) fn commit(&mut self, id: ShardId, version: Time, commits: &mut Commits) {
         if version > self.committed {
             self.committed = version;
-            let mut batch = Batch::new();
-            batch.put(
-                keys::committed(id, self.hard_state.generation),
-                Bytes::from(version.0.to_le_bytes().to_vec()),
-            );
-            // A full disk must not stop the update that brought the version.
-            let _stored = engine.apply(batch.buffered());
+            keys::put_committed(&mut commits.0, id, self.hard_state.generation, version);
         }
     }
 

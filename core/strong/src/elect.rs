@@ -27,6 +27,7 @@ use super::poll::{Electorate, Poll, Removal};
 use super::replicas::LocalReplicas;
 use super::replicate::Replicator;
 use super::shard::{Answer, Shard, State, has_space};
+use crate::append::Appended;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
@@ -445,9 +446,13 @@ impl Elections {
             let needed = match self.begin_now(shard, electorate, term)? {
                 Begun::Leads(None) => return Ok(true),
                 Begun::Leads(Some((lsn, position))) => {
-                    self.appender
-                        .stored_within(shard, lsn, position, deadline)
-                        .await?;
+                    let shard = Arc::clone(shard);
+                    self.appender.store(vec![Appended {
+                        shard,
+                        lsn,
+                        position,
+                    }]);
+                    deadline.limit(self.deps.engine().synced(lsn)).await??;
                     return Ok(true);
                 }
                 Begun::Deposed => return Ok(false),

@@ -199,6 +199,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
+    #[cfg(test)]
     pub(crate) fn new(reply_bytes: usize) -> Self {
         Self {
             reply_bytes,

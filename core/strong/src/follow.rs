@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ringkeep_base::env::BoxFuture;
 use ringkeep_base::settings::Durability;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
@@ -13,6 +14,7 @@ use tokio::sync::Notify;
 use super::StrongDeps;
 use super::replicas::LocalReplicas;
 use super::shard::{Answer, Shard, State};
+use crate::committed::Commits;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::sync::MutexGuard;
 use ringkeep_peers::current;
@@ -63,31 +65,49 @@ impl<'a> Group<'a> {
         applied.answers.push(Updated::Done);
         applied.synced = applied.synced.max(state.term_lsn);
         if update.batches.is_empty() {
-            state.commit(shard.id, update.committed.min(update.version), engine);
             // The last batch may not be on disk yet.
             applied.stored = applied.stored.max(state.written);
         } else {
             state.add_update(shard.id, update, &mut self.batch, engine);
-            self.shards.push((state, update));
         }
+        self.shards.push((state, update));
         true
     }
 
     /// Writes the group. If this fails, nothing is applied, and its answers are removed.
     fn write(&mut self, applied: &mut Applied, engine: &dyn Engine) -> Result<()> {
-        let shards = std::mem::take(&mut self.shards);
-        if !shards.is_empty() {
+        let mut shards = std::mem::take(&mut self.shards);
+        let mut lsn = None;
+        if !self.batch.is_empty() {
             let written = engine.apply(std::mem::take(&mut self.batch));
-            let lsn = written.inspect_err(|_| applied.answers.truncate(self.first))?;
-            applied.stored = applied.stored.max(Some(lsn));
-            for (mut state, update) in shards {
-                state.extended(update, lsn);
-                state.commit(update.shard, update.committed.min(update.version), engine);
-            }
+            lsn = Some(written.inspect_err(|_| applied.answers.truncate(self.first))?);
         }
+        applied.stored = applied.stored.max(lsn);
+        let mut commits = Commits::default();
+        for (state, update) in &mut shards {
+            if let Some(lsn) = lsn
+                && !update.batches.is_empty()
+            {
+                state.extended(update, lsn);
+            }
+            state.commit(
+                update.shard,
+                update.committed.min(update.version),
+                &mut commits,
+            );
+        }
+        commits.store(engine);
         self.first = applied.answers.len();
         Ok(())
     }
+}
+
+/// The answers to the updates of a message.
+pub enum Updating {
+    /// They can be sent now.
+    Done(Vec<Updated>),
+    /// They wait for the disk, or for the pace of a catch-up.
+    Waits(BoxFuture<'static, Result<Vec<Updated>>>),
 }
 
 /// Stores what the leaders of other nodes send.
@@ -116,19 +136,36 @@ impl Receiver {
     ///
     /// # Errors
     /// Errors from the storage engine if the first update fails.
-    pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
+    pub fn step(&self, updates: &[Update]) -> Result<Updating> {
         let is_paced = |update: &Update| update.page.as_ref().is_some_and(|page| !page.urgent);
         let paced_since = updates.iter().any(is_paced).then(|| self.deps.env.now());
         let applied = self.apply(updates)?;
         self.updated.notify_waiters();
-        match paced_since {
-            Some(began) => Box::pin(self.deps.throttle.rest(began)).await,
-            None => self.deps.throttle.note_request(),
+        let unsynced = self.unsynced(applied.stored, applied.synced);
+        if paced_since.is_none() {
+            self.deps.throttle.note_request();
+            if unsynced.is_none() {
+                return Ok(Updating::Done(applied.answers));
+            }
         }
-        if let Some(lsn) = self.unsynced(applied.stored, applied.synced) {
-            self.deps.engine().synced(lsn).await?;
+        let deps = Arc::clone(&self.deps);
+        Ok(Updating::Waits(Box::pin(async move {
+            if let Some(began) = paced_since {
+                deps.throttle.rest(began).await;
+            }
+            if let Some(lsn) = unsynced {
+                deps.engine().synced(lsn).await?;
+            }
+            Ok(applied.answers)
+        })))
+    }
+
+    #[cfg(test)]
+    pub(crate) async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
+        match self.step(updates)? {
+            Updating::Done(answers) => Ok(answers),
+            Updating::Waits(answers) => answers.await,
         }
-        Ok(applied.answers)
     }
 
     /// Applies the update in an early answer, and does not wait for the disk.
@@ -160,6 +197,15 @@ impl Receiver {
         let mut applied = Applied::default();
         let mut group = Group::default();
         applied.answers.reserve(updates.len());
+        if updates.len() > 1 {
+            group.batch.reserve(
+                updates
+                    .iter()
+                    .map(|update| update.batches.len() + update.records.len())
+                    .sum(),
+            );
+            group.shards.reserve(updates.len());
+        }
         applied.is_full =
             self.has_refused_updates.load(Ordering::Relaxed) && self.deps.engine().stats().is_full;
         let topology = current(self.deps.source.as_ref())?;
@@ -277,8 +323,8 @@ mod tests {
             committed: Time(0),
             replicated: Time(0),
             page: None,
-            batches: vec![BatchInfo::new(at(version), [key.clone()].iter(), None)],
-            records: vec![(key, Some(Bytes::from_static(b"record")))],
+            batches: smallvec::smallvec![BatchInfo::new(at(version), [key.clone()].iter(), None)],
+            records: smallvec::smallvec![(key, Some(Bytes::from_static(b"record")))],
             large_outcomes: Vec::new(),
         }
     }

@@ -7,6 +7,7 @@
 use std::cell::Cell;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
 use smallvec::SmallVec;
 
@@ -117,14 +118,17 @@ pub(crate) fn put_record(
     record: Option<Bytes>,
     engine: &dyn Engine,
 ) {
-    let key = batch.concat(&[&prefix(shard, generation, RECORDS), user]);
+    let prefix = prefix(shard, generation, RECORDS);
     if !has_expiries.get() && !is_inner(user) {
         match record {
-            Some(record) if Record::is_plain(&record) => return batch.put(key, record),
+            Some(record) if Record::is_plain(&record) => {
+                return batch.change_joined([&prefix, user], Some(record));
+            }
             Some(_) => has_expiries.set(true),
             None => {}
         }
     }
+    let key = lookup(shard, generation, user);
     let old_record = match engine.get_cached(&key) {
         Cached::Hit(found) => found,
         Cached::Unknown if record.is_none() => engine.get(&key).ok().flatten(),
@@ -136,28 +140,27 @@ pub(crate) fn put_record(
     if old_ms != new_ms
         && let Some(old_ms) = old_ms
     {
-        let old_entry = expiry(batch, old_ms, shard, user);
-        batch.delete(old_entry);
+        batch.change_joined([&expiry_prefix(old_ms, shard), user], None);
     }
     if let Some(new_ms) = new_ms {
         put_expiry(batch, new_ms, shard, user);
     }
-    match record {
-        Some(record) => batch.put(key, record),
-        None => batch.delete(key),
-    }
+    batch.change_joined([&prefix, user], record);
 }
 
 /// Adds an entry of the index by time to an engine batch. All shards share the index.
 pub(crate) fn put_expiry(batch: &mut Batch, at_ms: u64, shard: ShardId, user: &[u8]) {
-    let key = expiry(batch, at_ms, shard, user);
-    batch.put(key, Bytes::new());
+    batch.change_joined([&expiry_prefix(at_ms, shard), user], Some(Bytes::new()));
 }
 
-fn expiry(batch: &mut Batch, at_ms: u64, shard: ShardId, user: &[u8]) -> Bytes {
-    let partition = shard.partition.0.to_be_bytes();
-    let bucket = shard.bucket.0.to_be_bytes();
-    batch.concat(&[&[EXPIRIES], &at_ms.to_be_bytes(), &partition, &bucket, user])
+fn expiry_prefix(at_ms: u64, shard: ShardId) -> [u8; 15] {
+    let mut prefix = [0; 15];
+    let mut bytes = &mut prefix[..];
+    bytes.put_u8(EXPIRIES);
+    bytes.put_u64(at_ms);
+    bytes.put_u16(shard.partition.0);
+    bytes.put_u32(shard.bucket.0);
+    prefix
 }
 
 /// The time, the shard and the user's key of an entry of the index by time.
@@ -200,12 +203,13 @@ pub(crate) fn put_entry(
     number: u64,
     info: &BatchInfo,
 ) {
-    let key = batch.concat(&[
-        &prefix(shard, generation, BACKLOG),
-        &backlog::slot(number).to_be_bytes(),
-    ]);
-    let entry = batch.concat(&[&number.to_le_bytes(), info.encoded()]);
-    batch.put(key, entry);
+    batch.put_joined(
+        [
+            &prefix(shard, generation, BACKLOG),
+            &backlog::slot(number).to_be_bytes(),
+        ],
+        [&number.to_le_bytes(), info.encoded()],
+    );
 }
 
 /// The user's key within the engine key of a record.
@@ -414,6 +418,28 @@ impl HardState {
             replica_state,
         })
     }
+}
+
+/// Adds the version up to which the batches are committed to an engine batch.
+pub(crate) fn put_committed(batch: &mut Batch, shard: ShardId, generation: u64, version: Time) {
+    batch.put_joined(
+        [&prefix(shard, generation, COMMITTED), &[]],
+        [&version.0.to_le_bytes(), &[]],
+    );
+}
+
+/// Adds an entry of the list of changed keys to an engine batch.
+pub(crate) fn put_changed(
+    batch: &mut Batch,
+    shard: ShardId,
+    generation: u64,
+    user: &[u8],
+    version: Time,
+) {
+    batch.put_joined(
+        [&prefix(shard, generation, CHANGED), user],
+        [&version.0.to_le_bytes(), &[]],
+    );
 }
 
 #[cfg(test)]

@@ -10,14 +10,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringkeep_base::Error;
+use ringkeep_wire::strong::Records;
 use smallvec::SmallVec;
-use tokio::sync::oneshot;
 
 use super::backlog::{self, Backlog};
 use super::catch_up::PAGE_BYTES;
 use super::channel::Lane;
 use super::leases::Holders;
 use super::replicate::bytes_of;
+use crate::settlement::Waiter;
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_commands::Lines;
@@ -38,7 +40,7 @@ const UNACKNOWLEDGED_BATCHES_MAX: usize = backlog::STORED / 4;
 
 /// The leadership of one shard during one term.
 #[derive(Debug)]
-pub(crate) struct Leading {
+pub struct Leading {
     pub(crate) term: Term,
     /// The version of the leader's first batch. Once that is committed, so are all inherited
     /// batches.
@@ -62,7 +64,7 @@ pub(crate) struct Leading {
     /// The next owners, as long as they are learners: they receive all batches, but no majority of them is needed.
     learners: Option<Nodes>,
     /// The records of the batches that are not committed. With them, an update can end after any of these batches.
-    uncommitted: VecDeque<(Time, BatchRecords)>,
+    uncommitted: VecDeque<(Time, Records)>,
     milestones: Milestones,
     /// When a follower that commits depend on has last stored a page.
     pub(crate) advanced: Option<tokio::time::Instant>,
@@ -83,6 +85,21 @@ pub(crate) struct Leading {
     waiting: VecDeque<Waiting>,
     /// The processes that wait for locks and jobs.
     pub(crate) lines: Lines,
+}
+
+/// News that decide which requests a leader may answer.
+#[derive(Clone, Copy, Debug)]
+pub enum Message {
+    /// Its own replica is durable up to this version.
+    Stored(Time),
+    /// A read begins, with the owner that has sent it.
+    Read(Option<Sender>),
+    /// A request has come from this owner.
+    Heard(Sender),
+    /// A follower has answered an update: it has this position, and confirms this read index.
+    Followed(NodeNumber, Position, u64),
+    /// A follower has confirmed this read index.
+    Confirmed(NodeNumber, u64),
 }
 
 /// Another owner, as seen by the leader.
@@ -112,9 +129,6 @@ pub(crate) struct Follower {
     /// The offer stays until the follower has its version.
     offered: Offer,
 }
-
-/// The records of one batch.
-pub(crate) type BatchRecords = SmallVec<[(Bytes, Option<Bytes>); 1]>;
 
 /// The kind of the next update for a follower.
 #[derive(Debug)]
@@ -147,7 +161,7 @@ struct Waiting {
     version: Time,
     read_index: u64,
     since: tokio::time::Instant,
-    done: oneshot::Sender<()>,
+    waiter: Waiter,
 }
 
 impl Follower {
@@ -176,7 +190,7 @@ impl Follower {
     }
 
     /// Whether the follower has confirmed this term, and keeps up.
-    fn is_in_sync(&self) -> bool {
+    pub(crate) fn is_in_sync(&self) -> bool {
         self.is_following() && !self.is_failing && self.stored > Time(0)
     }
 
@@ -193,7 +207,8 @@ impl Follower {
 
 impl Leading {
     /// Starts a leadership with a batch of version `first`, after the position `before`.
-    pub(crate) fn new(
+    #[must_use]
+    pub fn new(
         term: Term,
         first: Time,
         before: Position,
@@ -257,6 +272,20 @@ impl Leading {
             waiting: VecDeque::new(),
             // Each leader numbers its sessions from here. The rotation puts close versions about a million apart.
             lines: Lines::new(first.0.rotate_left(20)),
+        }
+    }
+
+    /// Takes a message, and ends the waiters that it settles.
+    #[inline]
+    pub fn step(&mut self, message: Message) {
+        match message {
+            Message::Stored(version) => self.stored(version),
+            Message::Read(sender) => self.begin_read(sender),
+            Message::Heard(sender) => self.hear(sender),
+            Message::Followed(node, position, read_index) => {
+                self.followed(node, position, read_index)
+            }
+            Message::Confirmed(node, read_index) => self.confirm(node, read_index),
         }
     }
 
@@ -353,7 +382,7 @@ impl Leading {
     }
 
     /// Keeps the records of a new batch until it is committed.
-    pub(crate) fn keep_uncommitted(&mut self, version: Time, records: BatchRecords) {
+    pub(crate) fn keep_uncommitted(&mut self, version: Time, records: Records) {
         if !self.followers.is_empty() {
             let bytes: usize = records.iter().map(bytes_of).sum();
             for follower in &mut self.followers {
@@ -374,7 +403,7 @@ impl Leading {
     }
 
     /// The records of a batch that is not committed yet.
-    pub(crate) fn uncommitted(&self, version: Time) -> Option<&BatchRecords> {
+    pub(crate) fn uncommitted(&self, version: Time) -> Option<&Records> {
         let index = self
             .uncommitted
             .binary_search_by_key(&version, |(version, _)| *version)
@@ -463,7 +492,7 @@ impl Leading {
     }
 
     /// Takes the read index of a read that arrives now.
-    pub(crate) fn next_read_index(&mut self) {
+    fn next_read_index(&mut self) {
         planted!(OldConfirmations => return);
         self.read_index += 1;
     }
@@ -485,7 +514,7 @@ impl Leading {
 
     /// Begins a read. It needs no read index if its sender has confirmed the leader. That holds for no other read,
     /// because the request may have been delayed.
-    pub(crate) fn begin_read(&mut self, sender: Option<Sender>) {
+    fn begin_read(&mut self, sender: Option<Sender>) {
         if !sender.is_some_and(|sender| self.is_majority_with(sender)) {
             self.next_read_index();
         }
@@ -516,7 +545,7 @@ impl Leading {
     }
 
     /// Records that a follower has followed this term after a read index was taken.
-    pub(crate) fn confirm(&mut self, node: NodeNumber, read_index: u64) {
+    fn confirm(&mut self, node: NodeNumber, read_index: u64) {
         if let Some(follower) = self.follower(node) {
             follower.read_index = follower.read_index.max(read_index);
             self.release();
@@ -532,33 +561,16 @@ impl Leading {
                     .back(2)
                     .is_none_or(|third| third.position().version <= follower.position.version)
         };
-        let has_other_holders = self.holders.nodes().any(|holder| holder != sender.node);
-        planted!(AnswersEarlyDespiteLease => let has_other_holders = false);
-        self.is_majority_with(sender)
-            && self.stored >= backlog.position().version
-            && !has_other_holders
+        self.lacks_only(sender, backlog.position().version)
             && self.get(sender.node).is_some_and(keeps_up)
     }
 
-    /// Returns the idle followers that are due and have everything up to a position, and marks them as busy. The caller
-    /// must pass each to `Replicator::send_now` or `Replicator::carry`.
-    pub(crate) fn claim_followers(
-        &mut self,
-        position: Position,
-        is_due: impl Fn(&Follower) -> bool,
-    ) -> Nodes {
-        let mut claimed = Nodes::new();
-        for follower in &mut self.followers {
-            if !follower.busy
-                && follower.is_in_sync()
-                && follower.position == position
-                && is_due(follower)
-            {
-                follower.busy = true;
-                claimed.push(follower.node);
-            }
-        }
-        claimed
+    /// Whether a batch is committed as soon as this sender has stored it.
+    #[must_use]
+    pub fn lacks_only(&self, sender: Sender, version: Time) -> bool {
+        let has_other_holders = self.holders.nodes().any(|holder| holder != sender.node);
+        planted!(AnswersEarlyDespiteLease => let has_other_holders = false);
+        self.is_majority_with(sender) && self.has_stored(version) && !has_other_holders
     }
 
     /// Whether an early answer may carry a follower's update. It is not acknowledged then, so the other followers must
@@ -584,7 +596,7 @@ impl Leading {
     }
 
     /// Takes a request as the acknowledgement of the update that the last early answer has carried to its sender.
-    pub(crate) fn hear(&mut self, sender: Sender) {
+    fn hear(&mut self, sender: Sender) {
         if sender.term == self.term
             && let Some(follower) = self.follower(sender.node)
             && follower.is_unconfirmed
@@ -604,7 +616,8 @@ impl Leading {
     }
 
     /// The last read index taken.
-    pub(crate) fn read_index(&self) -> u64 {
+    #[must_use]
+    pub fn read_index(&self) -> u64 {
         self.read_index
     }
 
@@ -619,31 +632,37 @@ impl Leading {
 
     /// Whether everything up to this version is committed and a majority has confirmed the last
     /// read index.
-    pub(crate) fn is_settled(&self, version: Time) -> bool {
+    #[must_use]
+    pub fn is_settled(&self, version: Time) -> bool {
         planted!(AnswersUncommitted => return self.confirmed >= self.read_index);
         planted!(ReadsUnconfirmed => return self.committed >= version);
         self.committed >= version && self.confirmed >= self.read_index
     }
 
-    /// Returns a receiver that completes once `is_settled` holds for this version and the current
-    /// read index. It fails if the leadership ends first.
-    pub(crate) fn wait(
-        &mut self,
-        version: Time,
-        since: tokio::time::Instant,
-    ) -> oneshot::Receiver<()> {
-        let (done, receiver) = oneshot::channel();
+    /// Ends a waiter once `is_settled` holds for this version and the current read index.
+    pub(crate) fn wait(&mut self, version: Time, since: tokio::time::Instant, waiter: Waiter) {
         self.waiting.push_back(Waiting {
             version,
             read_index: self.read_index,
             since,
-            done,
+            waiter,
         });
-        receiver
+    }
+
+    /// Ends all waiters with this error.
+    pub(crate) fn fail_waiters(&mut self, error: &Error) {
+        for waiting in self.waiting.drain(..) {
+            waiting.waiter.end(Err(error.clone()));
+        }
+    }
+
+    /// Whether the leader's own replica is durable up to this version.
+    pub(crate) fn has_stored(&self, version: Time) -> bool {
+        self.stored >= version
     }
 
     /// Records that the leader's own replica is durable up to this version.
-    pub(crate) fn stored(&mut self, version: Time) {
+    fn stored(&mut self, version: Time) {
         if version > self.stored {
             self.stored = version;
             self.release();
@@ -651,7 +670,7 @@ impl Leading {
     }
 
     /// Records a follower's answer: it holds everything up to `position`, and confirms `read_index`.
-    pub(crate) fn followed(&mut self, node: NodeNumber, position: Position, read_index: u64) {
+    fn followed(&mut self, node: NodeNumber, position: Position, read_index: u64) {
         let Some(follower) = self.follower(node) else {
             return;
         };
@@ -717,9 +736,8 @@ impl Leading {
             .front()
             .is_some_and(|waiting| waiting.version <= committed && waiting.read_index <= confirmed)
         {
-            if let Some(Waiting { done, .. }) = self.waiting.pop_front() {
-                // Callers that have timed out no longer listen.
-                let _gone = done.send(());
+            if let Some(Waiting { waiter, .. }) = self.waiting.pop_front() {
+                waiter.end(Ok(()));
             }
         }
     }

@@ -8,11 +8,12 @@
 //!
 //! `Strong` consists of parts. Each owns its state, and uses only those that are listed before it:
 //!
+//! - `consensus` has the pure rules. A `settlement` waits for their result.
 //! - `replicas` loads each `shard`: a log position, a vote, and the recent batches in its `backlog`.
 //! - `follow` applies a leader's updates, and saves a round trip if this node is the `sender` of a request.
 //! - `replicate` sends the updates that `source` builds to the other owners, and tells them what is `committed`. For
 //!   replicas that lack more than the backlog, `catch_up` builds pages from the keys that `changed` lists.
-//! - `confirm` asks followers whether this node still leads, so that it can answer reads. Followers that no
+//! - `ready` sends the updates of a request, and asks followers whether this node still leads. Followers that no
 //!   majority needs are `deferred`.
 //! - `local_reads` answers `reads` without a message, also under the `leases` that other owners grant.
 //! - `append` stores the batches of a leader.
@@ -33,7 +34,7 @@ mod catch_up;
 mod changed;
 mod channel;
 mod committed;
-mod confirm;
+pub mod consensus;
 mod deferred;
 mod elect;
 mod engine;
@@ -51,10 +52,12 @@ mod moves;
 mod outcomes;
 mod poll;
 mod reads;
+mod ready;
 mod record;
 mod replicas;
 mod replicate;
 mod sender;
+mod settlement;
 mod shard;
 mod snapshot;
 mod source;
@@ -72,7 +75,7 @@ use append::Appender;
 pub use cache::Caches;
 pub use elect::Elections;
 use execute::Rules;
-pub use follow::Receiver;
+pub use follow::{Receiver, Updating};
 pub use local_reads::LocalReads;
 use locks::Checkpoints;
 pub use maintain::{Lag, Maintenance};
@@ -91,7 +94,7 @@ use ringkeep_ring::BucketSettings;
 use ringkeep_storage::Engine;
 use ringkeep_wire::strong::UPDATE_PARTS_MAX;
 pub use snapshot::ShardSnapshot;
-pub use transact::{Leader, Shards};
+pub use transact::{Leader, Progress, Shards};
 
 /// The engine of strong buckets on one node.
 #[derive(Debug)]

@@ -11,6 +11,8 @@ use super::keys;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::Shard;
 use super::transact::Leader;
+use crate::leading::Message;
+use crate::settlement::Settlement;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
@@ -347,7 +349,7 @@ impl Leader {
     /// Waits until everything that was read is committed, and a majority has confirmed that this
     /// node still leads.
     async fn confirm(self: &Arc<Self>, cursors: &[Cursor], deadline: Deadline) -> Result<()> {
-        let mut waiting = Vec::new();
+        let settlement = Settlement::default();
         for cursor in cursors {
             let mut guard = cursor.shard.state.lock();
             let version = guard.backlog.position().version;
@@ -356,14 +358,15 @@ impl Leader {
                 .as_mut()
                 .filter(|leading| leading.term == cursor.term);
             let leading = leading.ok_or_else(deposed)?;
-            leading.next_read_index();
+            leading.step(Message::Read(None));
             if !leading.is_settled(version) {
-                waiting.push(leading.wait(version, self.deps.env.now()));
+                leading.wait(version, self.deps.env.now(), settlement.waiter());
                 self.replicator.notify(&cursor.shard, leading);
             }
         }
-        for settled in waiting {
-            deadline.limit(settled).await?.map_err(|_| deposed())?;
+        deadline.limit(settlement.ended()).await?;
+        for result in settlement.into_results().into_iter().flatten() {
+            result.map_err(|_| deposed())?;
         }
         Ok(())
     }

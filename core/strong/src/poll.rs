@@ -1,13 +1,14 @@
 //! Counts the answers of a shard's owners to a ballot: who leads or should lead, and whether a candidate has won.
 //! Pure. Only `elects` matters for safety. `choose` avoids elections that would fail or lead nowhere.
 
+use crate::consensus::votes_needed;
 use std::collections::BTreeMap;
 
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{ReplicaState, ShardId};
-use ringkeep_ring::{BucketSettings, Topology, copies_needed, majority};
+use ringkeep_ring::{BucketSettings, Topology, majority};
 use ringkeep_wire::strong::Vote;
 
 /// The owners that elect the leader of a shard.
@@ -39,17 +40,7 @@ impl Electorate {
         let present = topology.replica_set(id.partition, bucket).present();
         let replicas = present.len();
         let owners = topology.leaders(id.partition, bucket);
-        // Both of two owners have each committed batch, so one of them can elect itself if the other's
-        // data is damaged.
-        let votes = if owners.len() == 2 {
-            1
-        } else {
-            majority(owners.len())
-        };
-        // A majority of all owners, also of removed ones, has each committed batch. So among `complete`
-        // owners is one that has it. If fewer remain, they continue with the data they have.
-        let complete = copies_needed(replicas);
-        let needed = votes.max(complete).min(owners.len());
+        let needed = votes_needed(replicas, owners.len());
         let epoch = topology.changed_for(id.partition, bucket);
         let is_moving = topology.replica_set(id.partition, bucket).sets().len() > 1;
         let removal = if !present.iter().any(|owner| topology.is_removed(*owner)) {

@@ -47,9 +47,32 @@ const EXPIRES: u8 = 1;
 const COUNTS_DOWN: u8 = 2;
 
 impl Record {
+    pub(crate) fn encoded_len(&self) -> usize {
+        let numbers = match self.expiry {
+            None => 1,
+            Some(Expiry {
+                countdown: None, ..
+            }) => 2,
+            Some(_) => 5,
+        };
+        1 + 8 * numbers + self.value.len()
+    }
+
+    #[cfg(test)]
     pub(crate) fn encode(&self) -> Bytes {
-        let expiry_bytes = if self.expiry.is_some() { 32 } else { 0 };
-        let mut bytes = buffer::with_capacity(9 + expiry_bytes + self.value.len());
+        Self::encode_all(std::iter::once(self))
+    }
+
+    /// Encodes records into one buffer.
+    pub(crate) fn encode_all<'a>(records: impl Iterator<Item = &'a Self> + Clone) -> Bytes {
+        let mut bytes = buffer::with_capacity(records.clone().map(Self::encoded_len).sum());
+        for record in records {
+            record.put(&mut bytes);
+        }
+        bytes.into()
+    }
+
+    fn put(&self, bytes: &mut Vec<u8>) {
         bytes.put_u8(match self.expiry {
             None => PLAIN,
             Some(Expiry {
@@ -72,7 +95,6 @@ impl Record {
             }
         }
         bytes.put_slice(&self.value);
-        bytes.into()
     }
 
     /// Decodes a record. The value is a slice of the input.

@@ -25,6 +25,8 @@ use super::source::{Part, Source};
 use super::{Limits, StrongDeps};
 use crate::deferred::Deferred;
 use crate::leading::Follower;
+use crate::leading::Message;
+use crate::settlement::Settlement;
 use ringkeep_base::Backoff;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
@@ -120,30 +122,34 @@ impl Replicator {
         }
     }
 
-    /// Sends the update of a claimed follower from this thread, which saves waking another one.
-    pub(crate) fn send_now(self: &Arc<Self>, shard: &Arc<Shard>, term: Term, node: NodeNumber) {
+    /// Sends the updates of a busy follower from this thread, which saves waking another one. Under load, they join the queue.
+    pub(crate) fn send_now(self: &Arc<Self>, node: NodeNumber, shards: Vec<Queued>) {
         let channel = self.channel(node, Lane::Changes);
         let Some(permit) = channel.bypass() else {
-            return channel.push(Arc::clone(shard), term);
+            return channel.extend(shards);
         };
-        let Some((sent, update)) = self.prepare_claimed(shard, term, node) else {
+        let Prepared {
+            sent,
+            updates,
+            unread,
+        } = self.prepare_all(shards, node, &channel);
+        channel.extend(unread);
+        if sent.is_empty() || !self.write_batches(&sent) {
             return;
-        };
+        }
         let replicator = Arc::clone(self);
         let receive = move |response| {
             drop(permit);
-            for (shard, term) in replicator.receive(node, Lane::Changes, [sent], response) {
-                channel.push(shard, term);
-            }
+            channel.extend(replicator.receive(node, Lane::Changes, sent, response));
         };
-        let request = self.request(vec![update]);
+        let request = self.request(updates);
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
         self.deps
             .peers
             .submit(node, request, deadline, Box::new(receive));
     }
 
-    /// Returns the update of a claimed follower, for the early answer to its request. `None` if it needs a message of
+    /// Returns the update of a busy follower, for the early answer to its request. `None` if it needs a message of
     /// its own. The follower acknowledges it with its next request, or with the next such message.
     pub(crate) fn carry(
         self: &Arc<Self>,
@@ -151,11 +157,17 @@ impl Replicator {
         term: Term,
         node: NodeNumber,
     ) -> Option<Update> {
-        let (sent, update) = self.prepare_claimed(shard, term, node)?;
         let enqueue = || {
             self.channel(node, Lane::Changes)
                 .push(Arc::clone(shard), term);
         };
+        let (sent, update) = self
+            .prepare(shard, term, node)
+            .inspect_err(|_| enqueue())
+            .ok()??;
+        if !self.write_batches(std::slice::from_ref(&sent)) {
+            return None;
+        }
         if update_bytes(&update) > CARRIED_BYTES_MAX {
             enqueue();
             return None;
@@ -171,7 +183,7 @@ impl Replicator {
         let follower = leading.follower(node)?;
         follower.position = sent.position;
         follower.committed = sent.committed;
-        // Other requests have skipped this follower since it was claimed. Only what it lacks of those needs a message,
+        // Other requests have skipped this follower since it became busy. Only what it lacks of those needs a message,
         // so `lacks` must not count the carried update.
         follower.is_unconfirmed = false;
         follower.busy = follower.lacks(latest, awaited, announced);
@@ -180,23 +192,6 @@ impl Replicator {
             enqueue();
         }
         Some(update)
-    }
-
-    /// Prepares the update of a claimed follower, and writes its batches to the log.
-    fn prepare_claimed(
-        self: &Arc<Self>,
-        shard: &Arc<Shard>,
-        term: Term,
-        node: NodeNumber,
-    ) -> Option<(Sent, Update)> {
-        let Ok(prepared) = self.prepare(shard, term, node) else {
-            self.channel(node, Lane::Changes)
-                .push(Arc::clone(shard), term);
-            return None;
-        };
-        let (sent, update) = prepared?;
-        let is_written = self.write_batches(std::slice::from_ref(&sent));
-        is_written.then_some((sent, update))
     }
 
     fn channel(self: &Arc<Self>, node: NodeNumber, lane: Lane) -> Arc<Channel> {
@@ -240,9 +235,7 @@ impl Replicator {
             if !failed.is_empty() {
                 self.deps.env.sleep(backoff.pause()).await;
                 probation = self.deps.env.deadline(PAGES_PROBATION);
-                for (shard, term) in failed {
-                    channel.push(shard, term);
-                }
+                channel.extend(failed);
             } else if lane != Lane::Pages || probation.passed() {
                 backoff = BACKOFF;
             }
@@ -309,14 +302,14 @@ impl Replicator {
         self: &Arc<Self>,
         node: NodeNumber,
         lane: Lane,
-        sent: impl IntoIterator<Item = Sent> + AsRef<[Sent]>,
+        sent: Vec<Sent>,
         response: Result<Response>,
     ) -> Vec<Queued> {
         let answers = match response {
             Ok(Response::Replicated(answers)) => answers,
             Ok(_) => Vec::new(),
             Err(_) => {
-                self.resign_if_cut_off(sent.as_ref().iter().map(|in_flight| &*in_flight.shard));
+                self.resign_if_cut_off(sent.iter().map(|in_flight| &*in_flight.shard));
                 Vec::new()
             }
         };
@@ -394,13 +387,18 @@ impl Replicator {
     /// would have to compare all keys of the earlier pages.
     async fn await_commit(&self, sent: &Sent) {
         let version = sent.position.version;
-        let committed = match &mut sent.shard.state.lock().leading {
-            Some(leading) if !leading.is_settled(version) => {
-                leading.wait(version, self.deps.env.now())
-            }
-            _ => return,
-        };
-        let _committed = self.deps.env.deadline(COMMIT_WAIT).limit(committed).await;
+        let settlement = Settlement::default();
+        if let Some(leading) = &mut sent.shard.state.lock().leading
+            && !leading.is_settled(version)
+        {
+            leading.wait(version, self.deps.env.now(), settlement.waiter());
+        }
+        let _committed = self
+            .deps
+            .env
+            .deadline(COMMIT_WAIT)
+            .limit(settlement.ended())
+            .await;
     }
 
     /// Prepares the updates that fit into one message, and queues the other shards again.
@@ -590,7 +588,7 @@ impl Replicator {
                 follower.debt = 0;
                 // A replica that may have lost batches does not count towards a majority.
                 if answer == Updated::Done {
-                    current.followed(node, sent.position, sent.read_index);
+                    current.step(Message::Followed(node, sent.position, sent.read_index));
                 }
                 if current.has_holders() {
                     current.expire_leases(self.deps.env.uptime());

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::follow::Receiver;
+use crate::consensus::Standing;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -16,6 +17,13 @@ use ringkeep_wire::strong::Sender;
 /// for any majority.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// This node's replica at one moment.
+pub(crate) struct Follower {
+    pub(crate) standing: Standing,
+    /// Whether it could acknowledge its log now.
+    is_durable: bool,
+}
+
 impl Receiver {
     /// This node as the sender of a transaction that has already begun. `None` if its replica would not count.
     #[must_use]
@@ -23,24 +31,31 @@ impl Receiver {
         if self.has_refused_updates.load(Ordering::Relaxed) {
             return None;
         }
-        self.follower(id)
+        let Follower {
+            standing,
+            is_durable,
+        } = self.follower(id).filter(|own| own.standing.counts())?;
+        let stored = if is_durable && standing.completes(standing.position) {
+            standing.position.version
+        } else {
+            Time(0)
+        };
+        Some(Sender {
+            node: self.deps.number,
+            term: standing.current_term,
+            takes_update: false,
+            stored,
+        })
     }
 
-    /// The term and the last batch of this node in a shard. `None` if its replica would not count.
-    pub(crate) fn follower(&self, id: ShardId) -> Option<Sender> {
+    /// The replica of a shard, if this node has one.
+    pub(crate) fn follower(&self, id: ShardId) -> Option<Follower> {
         let shard = self.replicas.owned(id)?;
         shard.used.store(true, Ordering::Relaxed);
         let state = shard.writable().ok()?;
-        let position = state.whole_position()?;
-        let term = state.hard_state.current_term;
-        let is_stored =
-            position.term == term && self.unsynced(state.written, state.term_lsn).is_none();
-        let stored = if is_stored { position.version } else { Time(0) };
-        Some(Sender {
-            node: self.deps.number,
-            term,
-            takes_update: false,
-            stored,
+        Some(Follower {
+            standing: state.standing(),
+            is_durable: self.unsynced(state.written, state.term_lsn).is_none(),
         })
     }
 
@@ -48,7 +63,7 @@ impl Receiver {
     #[must_use]
     pub fn has_batch(&self, id: ShardId, position: Position) -> bool {
         self.follower(id)
-            .is_some_and(|own| own.term == position.term && own.stored >= position.version)
+            .is_some_and(|own| own.is_durable && own.standing.completes(position))
     }
 
     /// Waits until this node has stored a batch in its term, as it does before it acknowledges one.
@@ -75,7 +90,7 @@ impl Receiver {
                             "the key's leader has changed",
                         ));
                     }
-                    if state.whole_position() >= Some(position) {
+                    if state.standing().completes(position) {
                         break self.unsynced(state.written, state.term_lsn);
                     }
                 }

@@ -19,6 +19,8 @@ use super::leading::Leading;
 use super::leases::{HeldLease, Holders};
 use super::outcomes::{Outcomes, ShardOutcomes};
 use super::record::Record;
+use crate::committed::Commits;
+use crate::consensus::Standing;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted;
@@ -232,13 +234,9 @@ impl Shard {
         engine: &dyn Engine,
     ) -> Result<Answer<Vote>> {
         let mut state = self.writable()?;
-        let position = state.backlog.position();
-        let able = state.hard_state.replica_state != ReplicaState::Incomplete;
-        let fresh = ballot.term > state.hard_state.current_term && ballot.term.epoch >= epoch;
-        let complete = ballot.position >= position;
-        planted!(AnyoneLeads => let complete = true);
-        let agrees = if able { complete } else { admits_damaged };
-        let granted = agrees && (ballot.trial || fresh);
+        let standing = state.standing();
+        let position = standing.position;
+        let granted = standing.grants(ballot, epoch, admits_damaged);
         let mut vote = Answer::now(Vote {
             granted,
             leads: state
@@ -254,7 +252,7 @@ impl Shard {
             position,
             holders: Vec::new(),
         });
-        planted!(DoubtedReplicasVote if able => vote.value.replica_state = ReplicaState::Whole);
+        planted!(DoubtedReplicasVote if standing.replica_state == ReplicaState::Doubted => vote.value.replica_state = ReplicaState::Whole);
         planted!(PartialReplicasLead => vote.value.is_partial = false);
         if granted && !ballot.trial {
             state.promise(self.id, ballot.term, engine)?;
@@ -285,8 +283,11 @@ impl Shard {
             ..Term::default()
         };
         let current_term = state.hard_state.current_term.max(least);
-        planted!(FollowsOldLeaders => let current_term = update.term);
-        if update.term < current_term {
+        let standing = Standing {
+            current_term,
+            ..state.standing()
+        };
+        if !standing.accepts(update.term) {
             return Ok(Answer::now(Updated::Refused { current_term }));
         }
         state.promise(self.id, update.term, engine)?;
@@ -309,7 +310,9 @@ impl Shard {
         let value = state.follow(self.id, update, engine)?;
         if value == Updated::Done {
             state.is_current |= update.latest;
-            state.commit(self.id, update.committed.min(update.version), engine);
+            let mut commits = Commits::default();
+            state.commit(self.id, update.committed.min(update.version), &mut commits);
+            commits.store(engine);
         }
         // This also holds for a repeated update: the first one may not be on disk yet.
         Ok(Answer {
@@ -372,7 +375,7 @@ impl State {
         &mut self,
         id: ShardId,
         info: BatchInfo,
-        changes: impl Iterator<Item = (Bytes, Option<Record>)>,
+        changes: &[(Bytes, Option<Record>)],
         is_buffered: bool,
         engine: &dyn Engine,
     ) -> Result<Lsn> {
@@ -384,9 +387,16 @@ impl State {
             .leading
             .as_mut()
             .is_some_and(|leading| !leading.followers().is_empty());
+        if changes.len() > 1 {
+            batch.reserve(changes.len() + 1);
+        }
+        let mut encoded =
+            Record::encode_all(changes.iter().filter_map(|(_, record)| record.as_ref()));
         for (key, record) in changes {
-            frees &= ringkeep_commands::frees_space(&key, record.is_none());
-            let record = record.as_ref().map(Record::encode);
+            frees &= ringkeep_commands::frees_space(key, record.is_none());
+            let record = record
+                .as_ref()
+                .map(|record| encoded.split_to(record.encoded_len()));
             if has_followers {
                 records.push((key.clone(), record.clone()));
             }
@@ -395,7 +405,7 @@ impl State {
                 id,
                 generation,
                 &self.has_expiries,
-                &key,
+                key,
                 record,
                 engine,
             );
@@ -450,8 +460,17 @@ impl State {
 
     /// The position of the replica, unless it may lack something that it has acknowledged, or is partial.
     pub(crate) fn whole_position(&self) -> Option<Position> {
-        let is_whole = self.hard_state.replica_state == ReplicaState::Whole && !self.is_partial();
-        is_whole.then(|| self.backlog.position())
+        let standing = self.standing();
+        standing.counts().then_some(standing.position)
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        Standing {
+            current_term: self.hard_state.current_term,
+            position: self.backlog.position(),
+            replica_state: self.hard_state.replica_state,
+            is_partial: self.is_partial(),
+        }
     }
 
     /// The stored record of a key.

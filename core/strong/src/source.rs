@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use ringkeep_wire::strong::Batches;
 use rustc_hash::FxBuildHasher;
 
 use super::leading::{Follower, Leading, Mode};
@@ -32,13 +33,13 @@ pub(crate) struct Part {
     /// The position whose records it has.
     pub(crate) position: Position,
     pub(crate) page: Option<Box<Page>>,
-    pub(crate) batches: Vec<BatchInfo>,
+    pub(crate) batches: Batches,
     pub(crate) records: Records,
 }
 
 impl Part {
     /// An update that extends a log.
-    fn extending(since: Position, batches: Vec<BatchInfo>, records: Records) -> Self {
+    fn extending(since: Position, batches: Batches, records: Records) -> Self {
         Self {
             since,
             position: batches.last().map_or(since, BatchInfo::position),
@@ -49,7 +50,7 @@ impl Part {
     }
 }
 
-pub(crate) type Records = Vec<(Bytes, Option<Bytes>)>;
+pub(crate) use ringkeep_wire::strong::Records;
 
 impl Source<'_> {
     /// The next update for a follower. `None` if it needs a catch-up first.
@@ -86,7 +87,7 @@ impl Source<'_> {
                 };
                 Ok(Some(Part {
                     page: Some(Box::new(page)),
-                    ..Part::extending(since, Vec::new(), Vec::new())
+                    ..Part::extending(since, Batches::new(), Records::new())
                 }))
             }
             Mode::CatchingUp(progress) => self
@@ -137,10 +138,10 @@ impl Source<'_> {
         if !follower.diverged.is_empty() {
             return None;
         }
-        let records = leading.uncommitted(next.position().version)?.to_vec();
+        let records = leading.uncommitted(next.position().version)?.clone();
         Some(Part::extending(
             follower.position,
-            vec![next.clone()],
+            [next.clone()].into(),
             records,
         ))
     }
@@ -157,14 +158,14 @@ impl Source<'_> {
             && follower.diverged.is_empty()
         {
             // The usual case.
-            let mut records = Vec::with_capacity(1);
+            let mut records = Records::new();
             let mut bytes = 0;
             for key in info.keys() {
                 self.add(key, info.position().version, &mut records, &mut bytes)?;
             }
             let fits = bytes <= self.bytes_max || records.len() == 1;
             return Ok(
-                fits.then(|| Part::extending(follower.position, vec![info.clone()], records))
+                fits.then(|| Part::extending(follower.position, [info.clone()].into(), records))
             );
         }
         // The index and the version of the last batch that changes each key. The order of this map is never used.
@@ -175,8 +176,8 @@ impl Source<'_> {
                     .map(|key| (key, (number, info.position().version))),
             );
         }
-        let mut batches = Vec::new();
-        let mut records = Vec::new();
+        let mut batches = Batches::new();
+        let mut records = Records::new();
         let mut bytes = 0;
         // Records are current, not historical. So an update may only end after the last change of
         // every key that it contains. `open` is the index of the last such batch so far, and `end` has the numbers of

@@ -388,12 +388,12 @@ async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
         committed: Time(0),
         replicated: Time(0),
         page: None,
-        batches: vec![BatchInfo::new(
+        batches: smallvec::smallvec![BatchInfo::new(
             Position { term, version },
             [key.clone()].iter(),
             None,
         )],
-        records: vec![(
+        records: smallvec::smallvec![(
             key,
             Some(
                 record::Record {
@@ -520,11 +520,12 @@ async fn a_transaction_returns_no_more_than_fits_into_a_message() {
         .limits
         .rules(&strong.replicas.deps.source.current().unwrap().buckets[&BucketId(0)]);
     let stale = |count| {
-        strong
-            .local_reads
-            .read_stale(shard(1), &gets(count), rules, &mut {
-                strong.replicas.limits.results_bytes_max
-            })
+        strong.local_reads.read_stale(
+            shard(1),
+            &gets(count),
+            rules,
+            &mut crate::execute::Allowance::new(strong.replicas.limits.results_bytes_max),
+        )
     };
     assert!(stale(4).unwrap().is_some());
     let counts = vec![Command::Incr.call(["n".into()]); 1_000];

@@ -2,6 +2,7 @@
 //! returns slices of the body without copying, and checks every length before it reads.
 
 use bytes::{BufMut, Bytes};
+use smallvec::SmallVec;
 
 use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
@@ -258,15 +259,39 @@ pub(super) fn read_list<T>(
     item_bytes_min: usize,
     mut item: impl FnMut(&mut Reader) -> Result<T>,
 ) -> Result<Vec<T>> {
-    let count = reader.u32()?;
-    let most = items_max.min(reader.left() / item_bytes_min);
-    let count = usize::try_from(count)
-        .ok()
-        .filter(|count| *count <= most)
-        .ok_or_else(|| Error::corrupt(format!("message has {count} items, more than {most}")))?;
+    let count = read_length(reader, items_max, item_bytes_min)?;
     let mut items = Vec::with_capacity(count);
     for _ in 0..count {
         items.push(item(reader)?);
     }
     Ok(items)
+}
+
+/// Like `read_list`, for a list that mostly has one item.
+pub(super) fn read_short_list<T>(
+    reader: &mut Reader,
+    items_max: usize,
+    item_bytes_min: usize,
+    mut item: impl FnMut(&mut Reader) -> Result<T>,
+) -> Result<SmallVec<[T; 1]>> {
+    let count = read_length(reader, items_max, item_bytes_min)?;
+    if count == 1 {
+        return Ok(SmallVec::from_buf([item(reader)?]));
+    }
+    let mut items = SmallVec::with_capacity(count);
+    for _ in 0..count {
+        items.push(item(reader)?);
+    }
+    Ok(items)
+}
+
+fn read_length(reader: &mut Reader, items_max: usize, item_bytes_min: usize) -> Result<usize> {
+    let count = reader.u32()? as usize;
+    let most = items_max.min(reader.left() / item_bytes_min);
+    if count > most {
+        return Err(Error::corrupt(format!(
+            "message has {count} items, more than {most}"
+        )));
+    }
+    Ok(count)
 }

@@ -12,6 +12,7 @@ use super::layout::{Layout, layout};
 use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::scratch::with_scratch;
 use super::transaction::FLAG_TOKEN;
+use crate::codec::read_short_list;
 use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
@@ -60,6 +61,11 @@ pub struct BatchInfo {
     encoded: SmallVec<[u8; 112]>,
 }
 
+/// The batches of an update. Most have one.
+pub type Batches = SmallVec<[BatchInfo; 1]>;
+/// Keys with their records, or `None` for a deleted one.
+pub type Records = SmallVec<[(Bytes, Option<Bytes>); 1]>;
+
 /// Takes a replica from one log position to another. An update without changes only asks whether
 /// the replica still follows this leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,9 +91,9 @@ pub struct Update {
     /// batches.
     pub page: Option<Box<Page>>,
     /// The batches between the two positions.
-    pub batches: Vec<BatchInfo>,
+    pub batches: Batches,
     /// The current records of all keys that these batches changed. `None` if the key was deleted.
-    pub records: Vec<(Bytes, Option<Bytes>)>,
+    pub records: Records,
     /// The outcomes that are too large for the entries of these batches, each with the token of its request.
     pub large_outcomes: Vec<(u64, Bytes)>,
 }
@@ -370,8 +376,8 @@ impl Update {
             committed,
             replicated,
             page,
-            batches: read_batches(reader)?,
-            records: read_list(reader, UPDATE_PARTS_MAX, RECORD_BYTES_MIN, read_record)?,
+            batches: read_short_list(reader, UPDATE_PARTS_MAX, INFO_BYTES_MIN, BatchInfo::read)?,
+            records: read_short_list(reader, UPDATE_PARTS_MAX, RECORD_BYTES_MIN, read_record)?,
             large_outcomes,
         })
     }

@@ -7,9 +7,7 @@ use bytes::{BufMut, Bytes};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::{
-    Reader, flag, put_count, put_epoch, put_length, put_long_bytes, read_flags, read_list,
-};
+use super::codec::{Reader, flag, put_count, put_epoch, put_length, put_long_bytes, read_flags};
 use super::failure;
 use super::layout::Layout;
 use super::message::{EMPTY, put_expiry, read_expiry};
@@ -29,8 +27,6 @@ pub const TRANSACTIONS_MAX: usize = 1_024;
 const DEPTH_MAX: usize = 16;
 /// The most items in the lists of all replies. The leader counts the memory of each towards a frame of 16 MiB.
 const ITEMS_MAX: usize = (16 << 20) / size_of::<Reply>();
-/// The size of the shortest answer: a tag and the number of a node.
-const ANSWER_BYTES_MIN: usize = 5;
 
 // The flags of a `Transaction`.
 const FLAG_AGAIN: u8 = 1;
@@ -192,7 +188,7 @@ pub enum Answer {
 }
 
 /// The answers to a batch, in the order of its transactions.
-pub type Answers = Vec<Answer>;
+pub type Answers = SmallVec<[Answer; 1]>;
 
 impl RequestId {
     /// This id for a client with this token. Requests without an id stay without one.
@@ -558,7 +554,8 @@ pub(super) fn read_answers(reader: &mut Reader) -> Result<Answers> {
         calls: CALLS_MAX,
         items: ITEMS_MAX,
     };
-    read_list(reader, TRANSACTIONS_MAX, ANSWER_BYTES_MIN, |reader| {
+    let mut answers_room = TRANSACTIONS_MAX;
+    read_items(reader, &mut answers_room, |reader| {
         Ok(match reader.u8()? {
             answer_tag::TRANSACTED => Answer::Transacted(Transacted::read(reader, &mut room)?),
             answer_tag::NOT_LEADER => Answer::NotLeader(NodeNumber(reader.u32()?)),

@@ -6,12 +6,16 @@ use ringkeep::Kind;
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::quota::REQUEST_BYTES;
 use ringkeep_commands::Call;
+use ringkeep_commands::Calls;
 
 use super::command::{self, Command, Keys, Run, call_of};
 use super::keyspace::{Keyspace, Rules};
+use super::request::SHARED_BYTES_MAX;
 use super::request::{Malformed, Parser, Request};
 use super::session::Session;
 
+/// The length of a usual pipeline.
+const USUAL_CALLS: usize = 16;
 /// The memory for parsed requests. Further input stays in its buffer, where it is much smaller.
 const REQUESTS_BYTES_MAX: usize = 256 << 10;
 /// The memory for the transaction and the result of a call that travels with others.
@@ -25,7 +29,7 @@ const ARGUMENTS_COMPARED_MAX: usize = 16;
 /// Calls on keys, and then at most one request that must wait for them.
 #[derive(Default)]
 pub(super) struct Batch {
-    pub(super) calls: Vec<Call>,
+    pub(super) calls: Calls,
     /// The command of each call.
     pub(super) commands: Vec<&'static Command>,
     /// The same for all calls.
@@ -72,45 +76,80 @@ impl Batch {
         keyspace: &Keyspace,
     ) -> Self {
         let mut batch = Self::default();
+        let mut calls = Vec::new();
+        // The calls of a pipeline share one copy of the input.
+        let mut shared = Bytes::new();
         while batch.last.is_none() && batch.bytes < REQUESTS_BYTES_MAX {
-            match parser.next(input) {
-                Ok(Some(request)) => {
-                    batch.bytes += memory_of(&request);
+            match parser.next_sharing(input, &mut shared) {
+                Ok(Some(ref mut request)) => {
+                    batch.bytes += memory_of(request);
                     // A single request needs no batch, and runs alone as `last`.
-                    let is_pipelined = !batch.calls.is_empty() || !input.is_empty();
+                    let is_pipelined = !calls.is_empty() || !input.is_empty();
                     if is_pipelined {
-                        batch.add(request, session, keyspace);
+                        batch.add(&mut calls, request, session, keyspace);
                     } else {
-                        batch.last = Some(Ok(request));
+                        batch.last = Some(Ok(std::mem::take(request)));
                     }
                 }
                 Ok(None) => break,
                 Err(malformed) => batch.last = Some(Err(malformed)),
             }
         }
+        if !calls.is_empty() {
+            batch.calls = calls.into();
+        }
         batch
     }
 
     /// Adds a request as a call if possible. Otherwise it ends the batch.
-    fn add(&mut self, request: Request, session: &mut Session, keyspace: &Keyspace) {
+    fn add(
+        &mut self,
+        calls: &mut Vec<Call>,
+        request: &mut Request,
+        session: &mut Session,
+        keyspace: &Keyspace,
+    ) {
         if !session.transaction.has_begun()
-            && let Some(command) = request.first().and_then(|name| command::find(name))
+            && let Some(command) = request.first().and_then(|name| self.find(name))
             && let Run::Keys(on_keys) = command.run
             && command.takes(request.len())
             && command.names_its_keys()
             && let Some(rules) = self.rules.or_else(|| keyspace.known_rules())
             && let Some(travel) = Travel::of(on_keys, request.len(), rules)
             && self.travel.is_none_or(|others| others == travel)
-            && session.allows(command)
+            && (self
+                .commands
+                .last()
+                .is_some_and(|last| std::ptr::eq(*last, command))
+                || session.allows(command))
         {
+            if calls.is_empty() {
+                calls.reserve(USUAL_CALLS);
+                self.commands.reserve(USUAL_CALLS);
+            }
             self.rules = Some(rules);
             self.travel = Some(travel);
             self.commands.push(command);
-            self.calls
-                .push(call_of(on_keys, request, session.has_resp3()));
+            calls.push(call_of(on_keys, request, session.has_resp3()));
         } else {
-            self.last = Some(Ok(request));
+            // The session may keep its arguments, which must not keep the whole pipeline in memory.
+            let is_shared = memory_of(request) <= SHARED_BYTES_MAX + ITEM_BYTES * request.len();
+            self.last = Some(Ok(if is_shared {
+                request
+                    .iter()
+                    .map(|argument| Bytes::copy_from_slice(argument))
+                    .collect()
+            } else {
+                std::mem::take(request)
+            }));
         }
+    }
+
+    /// Finds a command. Most pipelines repeat theirs.
+    fn find(&self, name: &[u8]) -> Option<&'static Command> {
+        let last = self.commands.last().copied();
+        last.filter(|last| last.name.as_bytes().eq_ignore_ascii_case(name))
+            .or_else(|| command::find(name))
     }
 
     /// Whether the store can put the calls into shared transactions.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use ringkeep::Result;
 use ringkeep_base::env::BoxFuture;
 pub use ringkeep_commands::Keys;
+use ringkeep_commands::{Arguments, Expiry};
 use ringkeep_commands::{Call, takes};
 use smallvec::SmallVec;
 
@@ -245,14 +246,26 @@ impl Command {
     }
 }
 
-/// Converts the request for a command on keys. Its first key selects the shard.
-pub(super) fn call_of(command: &ringkeep_redis::Command, request: Request, resp3: bool) -> Call {
+/// Converts the request for a command on keys, and may empty its arguments. Its first key selects the shard.
+pub(super) fn call_of(
+    command: &ringkeep_redis::Command,
+    request: &mut Request,
+    resp3: bool,
+) -> Call {
     if let Some(basic) = command.basic() {
         // Moving the arguments is cheaper than sharing them.
-        return basic.call(request.into_iter().skip(1));
+        let mut arguments = Arguments::with_capacity(request.len() - 1);
+        for argument in request.iter_mut().skip(1) {
+            arguments.push(std::mem::take(argument));
+        }
+        return Call {
+            command: basic,
+            arguments,
+            expiry: Expiry::Bucket,
+        };
     }
     let arguments = request.get(1..).unwrap_or_default();
-    command.call(argument(&request, 1), arguments, resp3, None)
+    command.call(argument(request, 1), arguments, resp3, None)
 }
 
 /// Returns an argument. The command table guarantees that it exists.

@@ -247,11 +247,13 @@ impl Connection {
             while !in_flight.is_empty() && !self.may_overlap(call, &batch, &in_flight) {
                 self.answer_oldest(&mut in_flight).await;
             }
-            if in_flight.is_empty() {
+            if in_flight.is_empty() && !self.may_go_on() {
                 self.wait_for_turn().await?;
             }
             if let Some(result) = result {
-                self.answer_all(&mut in_flight).await;
+                if !in_flight.is_empty() {
+                    self.answer_all(&mut in_flight).await;
+                }
                 self.say(&result.map_or_else(Reply::from, |(reply, _version)| reply));
             } else if let Some(refusal) = self.session.refusal(command) {
                 // The client's token has changed since the batch was read.
@@ -284,8 +286,11 @@ impl Connection {
         let has_room = in_flight.calls.len() < replies_that_fit.min(IN_FLIGHT_MAX);
         let mut earlier_calls = in_flight.calls.iter();
         let must_wait = earlier_calls.any(|earlier| batch.must_wait(call, earlier));
-        let may_go_on = !self.socket.output.is_full() && !self.must_end() && !self.has_seen_outage;
-        has_room && !must_wait && may_go_on
+        has_room && !must_wait && self.may_go_on()
+    }
+
+    fn may_go_on(&self) -> bool {
+        !self.socket.output.is_full() && !self.must_end() && !self.has_seen_outage
     }
 
     /// Starts a call. Most local ones end at once.

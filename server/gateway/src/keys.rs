@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use ringkeep::{Error, ErrorKind, Kind, Result, ScanOptions};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::quota::Expected;
+use ringkeep_commands::Calls;
 use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
 use tokio::task::coop::consume_budget;
@@ -30,11 +31,11 @@ const READ_CONCURRENCY: u32 = 8;
 pub(super) async fn run_request(
     bucket: &Keyspace,
     command: &ringkeep_redis::Command,
-    request: Request,
+    mut request: Request,
     resp3: bool,
 ) -> Result<Reply> {
     if command.basic().is_some() {
-        return run_call(bucket, Cow::Owned(call_of(command, request, resp3))).await;
+        return run_call(bucket, Cow::Owned(call_of(command, &mut request, resp3))).await;
     }
     let arguments = request.get(1..).unwrap_or_default();
     let rules = bucket.strong_rules(command.name).await?;
@@ -192,6 +193,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             _ if call.writes() || bucket.reply_limit() == Some(u32::MAX) => 1,
             _ => READ_CONCURRENCY,
         };
+        let calls = Calls::from(calls);
         // `None` marks a call that has not run yet. `finish` runs it by itself.
         let done = if is_strong {
             bucket.run_together(&calls).await
@@ -219,7 +221,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 None => run(share, Cow::Owned(call)).await,
             }
         };
-        let mut replies = stream::iter(calls.into_iter().zip(done))
+        let mut replies = stream::iter(calls.to_vec().into_iter().zip(done))
             .map(finish)
             .buffered(concurrency as usize);
         let mut failure = None;

@@ -7,7 +7,7 @@ use ringkeep::{Bucket, Error, ErrorKind, Kind, Result, Settings, Store};
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::quota::{Expected, Quota};
-use ringkeep_commands::{Call, Calls, FoundValue, Replies};
+use ringkeep_commands::{Calls, FoundValue, Replies};
 use tokio::task::coop::consume_budget;
 
 use ringkeep_ring::BucketSettings;
@@ -158,7 +158,7 @@ impl Keyspace {
     /// Runs a batch in a room. A call that has no result has had no effect, and must run by itself.
     pub(super) fn run_together<'a>(
         &'a self,
-        calls: &'a [Call],
+        calls: &'a Calls,
     ) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
         Box::pin(async move {
             let run = |limited: Self| async move { Ok(limited.bucket.run_together(calls).await) };

@@ -15,6 +15,11 @@ pub type Request = SmallVec<[Bytes; 4]>;
 /// Maximum length of an inline command or a length line, as in Redis.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
+/// A length with three digits, its marker and its line break.
+const SHORT_LINE_BYTES: usize = 6;
+/// The most input that several requests share.
+pub(super) const SHARED_BYTES_MAX: usize = 4 << 10;
+
 /// Limits for one request.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestLimits {
@@ -109,25 +114,40 @@ impl Parser {
     /// # Errors
     /// `Malformed` if the input is invalid or exceeds the limits.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Request>, Malformed> {
+        self.next_sharing(input, &mut Bytes::new())
+    }
+
+    /// Like `next`. `shared` is a copy of the start of the input, which later requests use, too. It is empty at first.
+    pub(super) fn next_sharing(
+        &mut self,
+        input: &mut BytesMut,
+        shared: &mut Bytes,
+    ) -> Result<Option<Request>, Malformed> {
         loop {
             let Some(left) = self.left else {
                 match input.first() {
                     None => return Ok(None),
                     Some(b'*') => match self.count(input)? {
-                        Some(0) => self.skip(input),
+                        Some(0) => {
+                            shared.clear();
+                            self.skip(input);
+                        }
                         Some(count) => self.left = Some(count),
                         None => return Ok(None),
                     },
-                    Some(_) => match self.inline(input)? {
-                        // Ignore empty lines.
-                        Some(request) if request.is_empty() => {}
-                        other => return Ok(other),
-                    },
+                    Some(_) => {
+                        shared.clear();
+                        match self.inline(input)? {
+                            // Ignore empty lines.
+                            Some(request) if request.is_empty() => {}
+                            other => return Ok(other),
+                        }
+                    }
                 }
                 continue;
             };
             if left == 0 {
-                return Ok(Some(self.take(input)));
+                return Ok(Some(self.take(input, shared)));
             }
             if !self.argument(input)? {
                 return Ok(None);
@@ -162,6 +182,9 @@ impl Parser {
 
     /// Parses the number of arguments. 0 stands for empty requests, which Redis ignores.
     fn count(&mut self, input: &BytesMut) -> Result<Option<usize>, Malformed> {
+        if let Some(count) = self.short_number(input, b'*', self.limits.arguments) {
+            return Ok(Some(count));
+        }
         let Some(line) = self.line(input, "too big mbulk count string")? else {
             return Ok(None);
         };
@@ -177,7 +200,11 @@ impl Parser {
 
     /// Parses one argument. Returns whether it was complete.
     fn argument(&mut self, input: &BytesMut) -> Result<bool, Malformed> {
-        let length = match self.length {
+        let most = self
+            .limits
+            .argument_bytes
+            .min(self.limits.bytes.saturating_sub(self.at + SHORT_LINE_BYTES));
+        let length = match self.length.or_else(|| self.short_number(input, b'$', most)) {
             Some(length) => length,
             None => {
                 let Some(line) = self.line(input, "too big bulk count string")? else {
@@ -210,6 +237,30 @@ impl Parser {
             }
             Some(_) => malformed("a bulk string is longer than its length"),
         }
+    }
+
+    /// Reads the usual form of a length: a marker, up to three digits, and a line break. Leaves all others to `line`.
+    fn short_number(&mut self, input: &[u8], marker: u8, most: usize) -> Option<usize> {
+        let digit = |byte: u8| usize::from(byte - b'0');
+        let (number, bytes) = match *input.get(self.at..)?.strip_prefix(&[marker])? {
+            [a @ b'0'..=b'9', b'\r', b'\n', ..] => (digit(a), 4),
+            [a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => (10 * digit(a) + digit(b), 5),
+            [
+                a @ b'1'..=b'9',
+                b @ b'0'..=b'9',
+                c @ b'0'..=b'9',
+                b'\r',
+                b'\n',
+                ..,
+            ] => (100 * digit(a) + 10 * digit(b) + digit(c), SHORT_LINE_BYTES),
+            _ => return None,
+        };
+        if number >= most {
+            return None;
+        }
+        self.at += bytes;
+        self.searched = 0;
+        Some(number)
     }
 
     /// Returns the next line without its line break, and moves past it.
@@ -253,14 +304,20 @@ impl Parser {
         self.at = 0;
     }
 
-    fn take(&mut self, input: &mut BytesMut) -> Request {
-        let whole = Bytes::copy_from_slice(input.get(..self.at).unwrap_or_default());
+    fn take(&mut self, input: &mut BytesMut, shared: &mut Bytes) -> Request {
+        if shared.len() < self.at {
+            let length = input.len().min(SHARED_BYTES_MAX).max(self.at);
+            *shared = Bytes::copy_from_slice(input.get(..length).unwrap_or_default());
+        }
+        let mut request = Request::with_capacity(self.spans.len());
+        for &(from, to) in &self.spans {
+            request.push(shared.slice(from..to));
+        }
+        self.spans = SmallVec::new();
+        shared.advance(self.at);
         self.skip(input);
         self.left = None;
-        std::mem::take(&mut self.spans)
-            .into_iter()
-            .map(|(from, to)| whole.slice(from..to))
-            .collect()
+        request
     }
 }
 

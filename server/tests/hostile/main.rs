@@ -22,7 +22,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use attack::Attack;
-use cap::Cap;
 use futures_util::future::join_all;
 use node::{Measured, NodeProcess};
 use peak_alloc::PeakAlloc;

@@ -3,19 +3,16 @@
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use peak_alloc::PeakAlloc;
-use ringkeep::{Env, Node, Settings};
+use ringkeep::{Env, Settings};
 use ringkeep_base::settings::TlsSettings;
-use ringkeep_base::sync::Mutex;
 use ringkeep_gateway::{Gateway, GatewaySettings};
-use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+use crate::TIMEOUT;
 use crate::requests::Port;
-use crate::{ALLOCATOR, TIMEOUT};
 
 /// Marks the lines of a node among those of the test harness.
 const MARK: &str = "node says: ";

@@ -88,9 +88,9 @@ impl Damage {
             if blocks
                 .damaged
                 .iter()
-                .any(|block| covers(block, &operation.key))
+                .any(|block| covers(block, operation.key))
             {
-                blocks.anew.insert(operation.key.clone());
+                blocks.anew.insert(Bytes::copy_from_slice(operation.key));
             }
         }
     }

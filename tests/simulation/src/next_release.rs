@@ -58,11 +58,11 @@ fn uses_new_version(topology: &[u8]) -> bool {
 fn encode(batch: &Batch) -> Batch {
     let mut encoded = Batch::new();
     for operation in batch.operations() {
-        let key = operation.key.clone();
+        let key = Bytes::copy_from_slice(operation.key);
         let is_record = matches!(key.first(), Some(&(DATA | STRONG)));
-        match &operation.value {
-            Some(value) if is_record => encoded.put(key, [PREFIX, &value[..]].concat().into()),
-            Some(value) => encoded.put(key, value.clone()),
+        match operation.value {
+            Some(value) if is_record => encoded.put(key, [PREFIX, value].concat().into()),
+            Some(value) => encoded.put(key, Bytes::copy_from_slice(value)),
             None => encoded.delete(key),
         }
     }

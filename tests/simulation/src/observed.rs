@@ -67,16 +67,15 @@ impl DiskFaults {
     /// Whether to refuse this batch.
     fn refuses(&self, batch: &Batch, stored: &MemoryEngine) -> bool {
         let copies = meta_key(COPIES);
-        let flags = |value: &Option<Bytes>| value.as_ref().and_then(|value| value.get(1).copied());
+        let flags = |value: Option<&[u8]>| value.and_then(|value| value.get(1).copied());
         let ends = batch
             .operations()
-            .iter()
             .filter(|one| one.key.starts_with(&copies))
             .any(|one| {
-                flags(&one.value) == Some(0)
+                flags(one.value) == Some(0)
                     && stored
-                        .get(&one.key)
-                        .is_ok_and(|before| flags(&before) == Some(1))
+                        .get(one.key)
+                        .is_ok_and(|before| flags(before.as_deref()) == Some(1))
             });
         let less = |left: u64| left.checked_sub(1);
         ends && self
@@ -131,22 +130,20 @@ impl Observed {
         let Some(listener) = &self.listener else {
             return;
         };
-        let confirms = |one: &&Operation| one.key == meta_key(TOPOLOGY);
+        let confirms = |one: &Operation<'_>| one.key == meta_key(TOPOLOGY);
         let confirmed = batch
             .operations()
-            .iter()
             .filter(confirms)
-            .filter_map(|one| one.value.as_ref());
+            .filter_map(|one| one.value.map(Bytes::copy_from_slice));
         confirmed
-            .filter_map(|bytes| decode_topology(bytes).ok())
+            .filter_map(|bytes| decode_topology(&bytes).ok())
             .for_each(|one| listener.confirmed(one));
         for operation in batch
             .operations()
-            .iter()
             .filter(|one| one.key.first() == Some(&DATA))
         {
             let clock_of = |bytes: &Bytes| decode(bytes).ok().map(|record| record.clock);
-            let before = self.inner.get(&operation.key).ok().flatten();
+            let before = self.inner.get(operation.key).ok().flatten();
             // A node removes live values only when it no longer owns them. The owners keep them.
             let is_shown = |record| collectable(&record, true, u64::MAX) != Some(Collect::Remove);
             if operation.value.is_none()
@@ -159,11 +156,14 @@ impl Observed {
             let before = before.as_ref().and_then(clock_of);
             let after = operation
                 .value
+                .map(Bytes::copy_from_slice)
                 .as_ref()
                 .and_then(clock_of)
                 .unwrap_or_default();
-            if let (Some(before), Ok(parts)) = (before, split_data_key(&operation.key))
-                && !after.dominates(&before)
+            if let (Some(before), Ok(parts)) = (
+                before,
+                split_data_key(&Bytes::copy_from_slice(operation.key)),
+            ) && !after.dominates(&before)
             {
                 listener.collected(parts.bucket.0, &parts.key, &before);
             }
@@ -191,9 +191,8 @@ impl Engine for Observed {
         }
         self.look_at(&batch);
         self.damage.written(&batch);
-        let size =
-            |one: &Operation| (one.key.len() + one.value.as_ref().map_or(0, Bytes::len)) as u64;
-        let bytes = batch.operations().iter().map(size).sum();
+        let size = |one: Operation<'_>| (one.key.len() + one.value.map_or(0, <[u8]>::len)) as u64;
+        let bytes = batch.operations().map(size).sum();
         let lsn = self.inner.apply(batch)?;
         self.unsynced.lock().insert(lsn, bytes);
         Ok(lsn)

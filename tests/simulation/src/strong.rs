@@ -545,7 +545,7 @@ async fn transact(host: &ClientHost, all: &[Calls]) -> Result<Vec<Result<Outcome
         let partition = calls
             .first()
             .map(|call| topology.partition_of(bucket, call.key()));
-        Transaction::new(partition.unwrap_or_default(), Arc::clone(calls))
+        Transaction::new(partition.unwrap_or_default(), calls.clone())
     };
     let deadline = driver.env().deadline(TIMEOUT);
     let trace = driver.env().trace();

@@ -55,8 +55,8 @@ define_settings! {
         /// rejected and read again, so tombstones can be removed after this time. Must exceed all time limits
         /// between nodes plus the usual clock error.
         record_age_ms: u64 = 30_000, 1_000..=TIMEOUT_MS_MAX;
-        /// Maximum number of requests of one client that a node handles at once. A client is a token, a
-        /// certificate or an address. Further requests fail as `Overloaded`, and clients retry them. The
+        /// Maximum number of requests of one connection that a node handles at once.
+        /// Further requests fail as `Overloaded`, and clients retry them. The
         /// default keeps every core busy. A higher limit costs memory, but does not increase throughput.
         client_requests: u32 = 1_024, 1..=1 << 20;
         /// Maximum number of requests in flight on one connection. Further ones fail as `Overloaded`.
@@ -65,7 +65,7 @@ define_settings! {
         frame_bytes: u32 = 16 << 20, 1 << 20..=16 << 20;
         /// Maximum number of connections that a node accepts. Each needs a file descriptor and some memory.
         connections: u32 = 4_096, 1..=1 << 20;
-        /// Maximum number of connections from one address, token or certificate, so that one client cannot
+        /// Maximum number of connections from one address, so that one client cannot
         /// use up all of them.
         connections_per_address: u32 = 2_048, 1..=1 << 20;
         /// Maximum number of shards on each node. A strong bucket has one for each partition, or one in all if it is

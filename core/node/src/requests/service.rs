@@ -3,7 +3,9 @@
 
 use std::sync::{Arc, Weak};
 
+use ringkeep_base::ids::Epoch;
 use ringkeep_wire::Handled;
+use ringkeep_wire::strong::Transact;
 use tracing::{Instrument, Span, debug_span};
 
 use crate::NodeCore;
@@ -41,37 +43,20 @@ impl Handler for Service {
         let Some(core) = self.core.upgrade() else {
             return Handled::Now(Response::Failed(closed()));
         };
-        if let Request::Confirm(terms) = &request {
-            let confirmed = core.confirm(terms, peer.hello());
-            return Handled::Now(confirmed.map_or_else(Response::Failed, Response::Confirmed));
+        let span = span_of(&mut request, peer);
+        match request {
+            Request::Write { .. } => return Handled::Later(core.take_write(request, peer, span)),
+            Request::Transact(Transact { epoch, .. }) | Request::Replicate { epoch, .. }
+                if core.topology.is_behind(epoch) =>
+            {
+                return boxed(core.step_in(epoch, request, Arc::clone(peer)), span);
+            }
+            Request::Transact(_) | Request::Replicate { .. } | Request::Confirm(_) => {
+                return span.in_scope(|| core.step(request, peer));
+            }
+            _ => {}
         }
         let peer = Arc::clone(peer);
-        let span = span_of(&mut request, &peer);
-        // The most frequent kinds of requests have their own, smaller futures.
-        if let Request::Write { .. } = request {
-            return Handled::Later(core.take_write(request, &peer, span));
-        }
-        if let Request::Replicate { epoch, updates } = request {
-            return Handled::later(async move {
-                let answers = core.follow(epoch, &updates, peer.hello()).await;
-                answers.map_or_else(Response::Failed, Response::Replicated)
-            });
-        }
-        if let Request::Transact(mut batch) = request {
-            let from_member = peer.hello().role != Role::Client;
-            if !from_member {
-                for transaction in &mut batch.transactions {
-                    transaction.id = transaction.id.with_token(peer.token_name());
-                    transaction.sender = None;
-                }
-            }
-            let answer = async move {
-                core.answer_batch(batch, from_member)
-                    .await
-                    .map_or_else(Response::Failed, Response::Transacted)
-            };
-            return boxed(answer, span);
-        }
         let answer = async move {
             match core.answer(request, &peer).await {
                 Ok(response) => response,
@@ -143,7 +128,10 @@ impl Handler for Service {
 }
 
 /// Boxes the future of a request. Without a span, it is small enough for the allocator's fast path.
-fn boxed(answer: impl Future<Output = Response> + Send + 'static, span: Span) -> Handled {
+pub(super) fn boxed(
+    answer: impl Future<Output = Response> + Send + 'static,
+    span: Span,
+) -> Handled {
     if span.is_disabled() {
         Handled::later(answer)
     } else {
@@ -168,6 +156,48 @@ pub(super) fn closed() -> Error {
 }
 
 impl NodeCore {
+    /// Runs one of the frequent requests of strong buckets. Most end without a future.
+    fn step(self: &Arc<Self>, request: Request, peer: &Connection) -> Handled {
+        let handled = match request {
+            Request::Confirm(terms) => self
+                .confirm(&terms, peer.hello())
+                .map(|follows| Handled::Now(Response::Confirmed(follows))),
+            Request::Replicate { updates, .. } => self.follow(&updates, peer.hello()),
+            Request::Transact(mut batch) => {
+                let from_member = peer.hello().role != Role::Client;
+                if !from_member {
+                    for transaction in &mut batch.transactions {
+                        transaction.id = transaction.id.with_token(peer.token_name());
+                        transaction.sender = None;
+                    }
+                }
+                self.answer_batch(batch, from_member)
+            }
+            _ => unreachable!("`handle` passes other requests to `answer`"),
+        };
+        handled.unwrap_or_else(|error| Handled::Now(Response::Failed(error)))
+    }
+
+    /// Like `step`, once this node has the sender's epoch. The bucket may have been created a moment ago.
+    async fn step_in(
+        self: Arc<Self>,
+        epoch: Epoch,
+        mut request: Request,
+        peer: Arc<Connection>,
+    ) -> Response {
+        let began = self.env.now();
+        if let Err(error) = self.topology.catch_up_or_refuse(epoch).await {
+            return Response::Failed(error);
+        }
+        if let Request::Transact(batch) = &mut request {
+            let waited = self.env.now().saturating_duration_since(began);
+            batch.timeout_ms = batch
+                .timeout_ms
+                .saturating_sub(u32::try_from(waited.as_millis()).unwrap_or(u32::MAX));
+        }
+        self.step(request, &peer).response().await
+    }
+
     async fn answer(
         self: &Arc<Self>,
         request: Request,
@@ -247,7 +277,7 @@ impl NodeCore {
             | Request::Transact { .. }
             | Request::Replicate { .. }
             | Request::Confirm(_) => {
-                unreachable!("`handle` creates other futures for these")
+                unreachable!("`handle` answers these itself")
             }
             // Closing the node waits for coordinated requests, as for its own operations.
             Request::Read {

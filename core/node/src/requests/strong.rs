@@ -5,13 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
 use ringkeep_ring::shard::Term;
+use ringkeep_strong::{Progress, Updating};
+use ringkeep_wire::Handled;
 use ringkeep_wire::Hello;
-use ringkeep_wire::strong::Updated;
+use smallvec::smallvec;
+use tracing::Span;
 
+use super::service::boxed;
 use crate::NodeCore;
 use crate::health::{Operation, Served};
+use crate::lifecycle::OperationGuard;
 use crate::lifecycle::Serving;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -29,6 +35,12 @@ use ringkeep_strong::{Shards, Strong};
 use ringkeep_wire::listing::{Listed, Listing, share};
 use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Transaction, Update};
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
+
+/// A batch after its first step on this node.
+enum Begun {
+    Done(Answers),
+    Waits(Box<Progress>, Arc<Topology>),
+}
 
 /// This node as an owner, for the router.
 #[derive(Clone)]
@@ -93,8 +105,17 @@ impl LocalReplica for Owner {
                     "this node cannot store the new topology",
                 ));
             }
+            let (mut progress, topology) = match self.core.begin_here(&batch)? {
+                Begun::Done(answers) => return Ok(answers),
+                Begun::Waits(progress, topology) => (progress, topology),
+            };
             self.core
-                .transact_here(&batch, self.core.limit(batch.timeout_ms))
+                .finish_here(
+                    &batch,
+                    &topology,
+                    &mut progress,
+                    self.core.limit(batch.timeout_ms),
+                )
                 .await
         })
     }
@@ -272,8 +293,8 @@ impl NodeCore {
         self.clock.trusted(self.hlc.read(self.env.reading()))
     }
 
-    /// Runs a batch as an owner of its keys.
-    async fn transact_here(&self, batch: &Transact, deadline: Deadline) -> Result<Answers> {
+    /// Begins a batch as an owner of its keys.
+    fn begin_here(&self, batch: &Transact) -> Result<Begun> {
         let Transact {
             bucket,
             epoch,
@@ -295,24 +316,55 @@ impl NodeCore {
         };
         let refuse = |response| match response {
             Response::StaleEpoch { epoch } | Response::NotOwner { epoch } => {
-                Ok(vec![Answer::Moved(epoch); batch.transactions.len()])
+                Ok(smallvec![Answer::Moved(epoch); batch.transactions.len()])
             }
             other => Response::into_result(other).map(|_| Answers::new()),
         };
         let topology = match self.checks.accept(route) {
             Ok(topology) => topology,
-            Err(response) => return refuse(response),
+            Err(response) => return refuse(response).map(Begun::Done),
         };
         let bucket = match bucket_for(&topology, route, Kind::Strong) {
             Ok(bucket) => bucket,
-            Err(response) => return refuse(response),
+            Err(response) => return refuse(response).map(Begun::Done),
         };
+        let mut progress =
+            self.serving()?
+                .strong
+                .leader
+                .begin(batch, (&topology, bucket), Shards::Owned);
+        Ok(match progress.take_answers() {
+            Some(mut answers) => {
+                self.complete(batch, &mut answers);
+                Begun::Done(answers)
+            }
+            None => Begun::Waits(Box::new(progress), topology),
+        })
+    }
+
+    async fn finish_here(
+        &self,
+        batch: &Transact,
+        topology: &Topology,
+        progress: &mut Progress,
+        deadline: Deadline,
+    ) -> Result<Answers> {
+        let bucket = topology
+            .buckets
+            .get(&batch.bucket)
+            .expect("the batch has begun in this topology");
         let mut answers = self
             .serving()?
             .strong
             .leader
-            .transact(batch, (&topology, bucket), Shards::Owned, deadline)
+            .finish(batch, (topology, bucket), progress, deadline)
             .await;
+        self.complete(batch, &mut answers);
+        Ok(answers)
+    }
+
+    /// Adds this node's time and epoch to the answers of a batch.
+    fn complete(&self, batch: &Transact, answers: &mut [Answer]) {
         let now = self.trusted_time();
         for (answer, transaction) in answers.iter_mut().zip(&batch.transactions) {
             match answer {
@@ -321,7 +373,7 @@ impl NodeCore {
                 // A client with an old topology may not know the leader's address.
                 Answer::NotLeader(_) => {
                     if let Some(Response::StaleEpoch { epoch }) =
-                        self.checks.stale(epoch, Some(transaction.partition))
+                        self.checks.stale(batch.epoch, Some(transaction.partition))
                     {
                         *answer = Answer::Moved(epoch);
                     }
@@ -329,20 +381,20 @@ impl NodeCore {
                 _ => {}
             }
         }
-        Ok(answers)
     }
 
     /// Stores the updates of a leader.
-    pub(crate) async fn follow(
-        &self,
-        epoch: Epoch,
-        updates: &[Update],
-        leader: &Hello,
-    ) -> Result<Vec<Updated>> {
-        self.topology.catch_up_or_refuse(epoch).await?;
+    pub(crate) fn follow(&self, updates: &[Update], leader: &Hello) -> Result<Handled> {
         self.check_leader(leader)?;
         self.name_changes(updates);
-        self.serving()?.strong.receiver.update(updates).await
+        Ok(match self.serving()?.strong.receiver.step(updates)? {
+            Updating::Done(answers) => Handled::Now(Response::Replicated(answers)),
+            Updating::Waits(answers) => Handled::later(async move {
+                answers
+                    .await
+                    .map_or_else(Response::Failed, Response::Replicated)
+            }),
+        })
     }
 
     /// Whether this node still follows a leader in these terms.
@@ -408,57 +460,75 @@ impl NodeCore {
 
     /// Answers a batch. A member has chosen this node as an owner. A client may ask any node, which then finds the
     /// leaders, unless the batch is shared.
-    pub(crate) async fn answer_batch(
+    pub(crate) fn answer_batch(
         self: &Arc<Self>,
         batch: Transact,
         from_member: bool,
-    ) -> Result<Answers> {
-        // A node that closes does not wait for long polls.
-        let is_poll =
-            batch.calls().next().is_some_and(Call::is_long_poll) && batch.calls().nth(1).is_none();
-        let _guard = if is_poll {
-            drop(self.gate.enter()?);
-            None
-        } else {
-            Some(self.gate.enter()?)
-        };
-        let deadline = self.limit(batch.timeout_ms);
-        // The bucket may have been created a moment ago.
-        self.topology.catch_up_or_refuse(batch.epoch).await?;
+    ) -> Result<Handled> {
+        let _guard = self.gate.enter()?;
         if !from_member {
             self.check_opened()?;
         }
-        let is_empty = batch.calls().next().is_none();
-        let count = batch.transactions.len();
-        if batch.stale && is_empty {
+        if batch.stale && batch.calls().next().is_none() {
             // A client asks for the time.
             let outcome = Outcome::Done {
                 version: None,
                 replies: Replies::new(),
             };
-            let leader = self.serving()?.number;
-            return Ok(vec![
-                Answer::Transacted(Transacted {
-                    outcome,
-                    leader,
-                    now: self.trusted_time()
-                });
-                count
-            ]);
+            let time = Transacted {
+                outcome,
+                leader: self.serving()?.number,
+                now: self.trusted_time(),
+            };
+            return Ok(Handled::Now(Response::Transacted(
+                smallvec![Answer::Transacted(time); batch.transactions.len()],
+            )));
         }
         if batch.forward || !from_member && !batch.is_shared {
-            // Boxed, so that the future of a member's batch stays small.
-            return Box::pin(self.forward(batch, deadline, from_member)).await;
+            let core = Arc::clone(self);
+            let deadline = self.limit(batch.timeout_ms);
+            return Ok(later(async move {
+                let _guard = core.delay_close(&batch)?;
+                core.forward(batch, deadline, from_member).await
+            }));
         }
-        let answers = self.transact_here(&batch, deadline).await?;
-        if !from_member {
-            self.note_served(&batch, &answers, deadline);
-        }
-        Ok(answers)
+        // A member measures its own requests.
+        let measured = (!from_member).then(|| self.limit(batch.timeout_ms));
+        Ok(match self.begin_here(&batch)? {
+            Begun::Done(answers) => {
+                self.note_served(&batch, &answers, measured);
+                Handled::Now(Response::Transacted(answers))
+            }
+            Begun::Waits(mut progress, topology) => {
+                let core = Arc::clone(self);
+                let deadline = self.limit(batch.timeout_ms);
+                later(async move {
+                    let _guard = core
+                        .delay_close(&batch)
+                        .map_err(|error| error.maybe_applied_if(true))?;
+                    let answers = core
+                        .finish_here(&batch, &topology, &mut progress, deadline)
+                        .await?;
+                    core.note_served(&batch, &answers, measured);
+                    Ok(answers)
+                })
+            }
+        })
+    }
+
+    /// Lets a node that closes wait for a batch, unless that is a long poll.
+    fn delay_close(&self, batch: &Transact) -> Result<Option<OperationGuard<'_>>> {
+        let guard = self.gate.enter()?;
+        let is_poll =
+            batch.calls().next().is_some_and(Call::is_long_poll) && batch.calls().nth(1).is_none();
+        Ok((!is_poll).then_some(guard))
     }
 
     /// Measures each call of a client's shared batch that has ended here.
-    fn note_served(&self, batch: &Transact, answers: &[Answer], deadline: Deadline) {
+    fn note_served(&self, batch: &Transact, answers: &[Answer], measured: Option<Deadline>) {
+        let Some(deadline) = measured else {
+            return;
+        };
         for (transaction, answer) in batch.transactions.iter().zip(answers) {
             let ended = match answer {
                 Answer::Transacted(_) => Ok(()),
@@ -521,6 +591,14 @@ impl NodeCore {
             .map(|result| result.map_or_else(Answer::Failed, Answer::Transacted))
             .collect())
     }
+}
+
+/// Boxes the rest of a batch, in the span of its request.
+fn later(answers: impl Future<Output = Result<Answers>> + Send + 'static) -> Handled {
+    boxed(
+        answers.map(|answers| answers.map_or_else(Response::Failed, Response::Transacted)),
+        Span::current(),
+    )
 }
 
 fn has_one_owner(topology: &Topology, bucket: &BucketSettings) -> bool {

@@ -8,6 +8,7 @@ use ringkeep_wire::strong::Answer;
 use tokio::sync::Semaphore;
 
 use super::Sending;
+use super::attempt::Attempt;
 use super::cutting::{Batch, batches};
 use super::is_final;
 use super::request::TransactResults;
@@ -21,9 +22,11 @@ const IN_FLIGHT_MAX: usize = 8;
 
 impl Sending<'_> {
     pub(super) async fn transact_all(&self, transactions: &[Transaction]) -> TransactResults {
+        let mut knows_leaders = true;
         let mut batches = batches(transactions, |partition| {
             let owners = self.owners(partition);
             let leader = self.known_leader(partition, &owners);
+            knows_leaders &= leader.is_some();
             leader.or_else(|| self.nearest(&owners))
         });
         // This node comes last, so that the others work meanwhile.
@@ -35,7 +38,7 @@ impl Sending<'_> {
         let mut running = Vec::new();
 
         for batch in &batches {
-            let run = self.run_batch(batch, transactions, &slots[&batch.node]);
+            let run = self.run_batch(batch, transactions, &slots[&batch.node], knows_leaders);
             running.push(run);
         }
         let mut results = Vec::new();
@@ -57,41 +60,39 @@ impl Sending<'_> {
         batch: &Batch,
         transactions: &[Transaction],
         slots: &Semaphore,
+        knows_leaders: bool,
     ) -> Vec<(usize, Result<Transacted>)> {
-        let asked = self.send_batch(batch, transactions, slots).await;
-        let mut answers = asked.map(|(node, answers)| (node, answers.map(Answers::into_iter)));
+        let asked = self
+            .send_batch(batch, transactions, slots, knows_leaders)
+            .await;
+        let mut asked =
+            asked.map(|(node, attempt, answers)| (node, attempt, answers.map(Answers::into_iter)));
         let mut results = Vec::with_capacity(batch.indexes.len());
         let mut retries = Vec::new();
         for &index in &batch.indexes {
             let transaction = &transactions[index];
-            let asked = match &mut answers {
-                Some((node, Ok(answers))) => Some((
-                    *node,
-                    Ok(answers
+            let mut routing;
+            let mut step = if let Some((node, attempt, answers)) = &mut asked {
+                let answer = match answers {
+                    Ok(answers) => Ok(answers
                         .next()
-                        .expect("`ask` returns an answer for each transaction")),
-                )),
-                Some((node, Err(error))) => Some((*node, Err(error.clone()))),
-                None => None,
-            };
-            let known = self
-                .router
-                .session
-                .leader(self.request.shard(transaction.partition));
-            let asked = match asked {
-                Some((_, Ok(Answer::Transacted(done))))
-                    if known.is_some_and(|leader| is_final(&done, leader)) =>
-                {
-                    self.request.free_id(transaction.id, &self.router.session);
-                    results.push((index, Ok(done)));
-                    continue;
+                        .expect("an attempt has an answer for each transaction")),
+                    Err(error) => Err(error.clone()),
+                };
+                match answer {
+                    Ok(Answer::Transacted(done)) if knows_leaders && is_final(&done, *node) => {
+                        self.request.free_id(transaction.id, &self.router.session);
+                        results.push((index, Ok(done)));
+                        continue;
+                    }
+                    answer => {
+                        routing = self.routing(transaction.clone());
+                        self.receive_first(&mut routing, *node, answer, attempt)
+                    }
                 }
-                asked => asked,
-            };
-            let mut routing = self.routing(transaction.clone());
-            let mut step = match asked {
-                Some((node, answer)) => routing.receive(node, answer, self),
-                None => routing.next(self),
+            } else {
+                routing = self.routing(transaction.clone());
+                routing.next(self)
             };
             if let Step::Wait(Wait::Probes(_)) = step {
                 // The batch has probed for all its transactions.
@@ -116,7 +117,8 @@ impl Sending<'_> {
         batch: &Batch,
         transactions: &[Transaction],
         slots: &Semaphore,
-    ) -> Option<(NodeNumber, Result<Answers>)> {
+        knows_leaders: bool,
+    ) -> Option<(NodeNumber, Attempt<'_>, Result<Answers>)> {
         let node = batch.node?;
         let slot = slots.acquire().await;
         if !self.router.peers.reaches(node) {
@@ -129,7 +131,15 @@ impl Sending<'_> {
             .collect();
         let partition = own[0].partition;
 
-        let answers = self.ask(Target::of(node, self.origin()), own).await;
+        let shares = knows_leaders
+            && batch.is_small()
+            && own.iter().all(|transaction| self.may_share(transaction));
+        let mut attempt = if shares {
+            self.enqueue(node, own, self.attempt_limit())
+        } else {
+            self.ask(Target::of(node, self.origin()), own)
+        };
+        let answers = self.finish(&mut attempt).await;
         drop(slot);
         if answers
             .as_ref()
@@ -137,6 +147,6 @@ impl Sending<'_> {
         {
             Box::pin(self.probe(self.owners(partition))).await;
         }
-        Some((node, answers))
+        Some((node, attempt, answers))
     }
 }

@@ -20,17 +20,38 @@ pub(super) struct BatchSize {
 }
 
 impl BatchSize {
+    pub(super) fn of(transactions: &[Transaction]) -> Self {
+        let mut size = Self::default();
+        for transaction in transactions {
+            let own = Self::of_calls(&transaction.calls);
+            size.calls += own.calls;
+            size.bytes += own.bytes;
+        }
+        size
+    }
+
+    fn of_calls(calls: &[Call]) -> Self {
+        Self {
+            calls: calls.len().max(1),
+            bytes: calls.iter().map(Call::byte_len).sum(),
+        }
+    }
+
     /// Adds commands that belong together, and returns whether they fit. The first ones always do.
-    pub(super) fn try_add(&mut self, calls: &[Call]) -> bool {
-        let is_first = self.calls == 0;
-        let call_count = self.calls + calls.len().max(1);
-        let bytes = self.bytes + calls.iter().map(Call::byte_len).sum::<usize>();
-        let fits = is_first || call_count <= BATCH_CALLS_MAX && bytes <= BATCH_BYTES_MAX;
+    pub(super) fn try_join(&mut self, other: &Self) -> bool {
+        let sum = Self {
+            calls: self.calls + other.calls,
+            bytes: self.bytes + other.bytes,
+        };
+        let fits = self.calls == 0 || sum.calls <= BATCH_CALLS_MAX && sum.bytes <= BATCH_BYTES_MAX;
         if fits {
-            self.calls = call_count;
-            self.bytes = bytes;
+            *self = sum;
         }
         fits
+    }
+
+    fn try_add(&mut self, calls: &[Call]) -> bool {
+        self.try_join(&Self::of_calls(calls))
     }
 }
 
@@ -44,10 +65,17 @@ pub(super) struct Batch {
     size: BatchSize,
 }
 
+impl Batch {
+    /// Whether it is worth waiting for other callers.
+    pub(super) fn is_small(&self) -> bool {
+        self.size.calls <= BATCH_CALLS_MAX / 2 && self.size.bytes <= BATCH_BYTES_MAX / 2
+    }
+}
+
 /// Groups transactions by the node to ask first.
 pub(super) fn batches(
     transactions: &[Transaction],
-    node_of: impl Fn(PartitionId) -> Option<NodeNumber>,
+    mut node_of: impl FnMut(PartitionId) -> Option<NodeNumber>,
 ) -> Vec<Batch> {
     let mut batches = Vec::new();
     let mut open = BTreeMap::<_, Batch>::new();
@@ -76,10 +104,15 @@ pub struct Round {
 
 /// Groups commands on one key each into transactions of a moderate size. The rounds must run in their order.
 #[must_use]
-pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Round> {
+pub fn rounds(topology: &Topology, bucket: BucketId, calls: &Calls) -> Vec<Round> {
+    let is_colocated = topology
+        .buckets
+        .get(&bucket)
+        .is_some_and(|bucket| bucket.colocated);
+    let common = is_colocated.then(|| topology.partition_of(bucket, &[]));
     let mut placed_calls = Vec::with_capacity(calls.len());
     for (index, call) in calls.iter().enumerate() {
-        let partition = topology.partition_of(bucket, call.key());
+        let partition = common.unwrap_or_else(|| topology.partition_of(bucket, call.key()));
         placed_calls.push(PlacedCall {
             partition,
             index,
@@ -90,10 +123,12 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
     placed_calls
         .sort_unstable_by_key(|placed| u64::from(placed.partition.0) << 48 | placed.index as u64);
 
-    let settings = topology.buckets.get(&bucket);
-    let is_colocated = settings.is_some_and(|bucket| bucket.colocated);
-    let mut rounds = Vec::<Round>::new();
-    for shard_calls in placed_calls.chunk_by(|placed, next| placed.partition == next.partition) {
+    let shards = placed_calls.chunk_by(|placed, next| placed.partition == next.partition);
+    let mut rounds = vec![Round {
+        transactions: Transactions::with_capacity(shards.clone().count()),
+        indexes: Vec::with_capacity(calls.len()),
+    }];
+    for shard_calls in shards {
         let mut remaining = shard_calls;
         let mut round = 0;
         while !remaining.is_empty() {
@@ -103,9 +138,9 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
             }
             if is_colocated {
                 // All its commands keep their order, as in Redis.
-                rounds[round].push(group);
+                rounds[round].push(calls, group);
             } else {
-                rounds[round].add(group);
+                rounds[round].add(calls, group);
             }
             remaining = later;
             round += 1;
@@ -135,7 +170,7 @@ struct PlacedCall<'a> {
 impl Round {
     /// Adds commands of one shard. Replicas keep the replies of a transaction that writes. So reads get one of their
     /// own, unless their order with the writes matters.
-    fn add(&mut self, group: &[PlacedCall<'_>]) {
+    fn add(&mut self, all: &Calls, group: &[PlacedCall<'_>]) {
         let writes = || group.iter().filter(|placed| placed.call.writes());
         let reads = || group.iter().filter(|placed| !placed.call.writes());
         let is_mixed = group.len() > 1 && writes().next().is_some() && reads().next().is_some();
@@ -144,16 +179,22 @@ impl Round {
             !reads().any(|placed| written.contains(placed.call.key()))
         };
         if are_apart {
-            self.push(&reads().copied().collect::<Vec<_>>());
-            self.push(&writes().copied().collect::<Vec<_>>());
+            self.push(all, &reads().copied().collect::<Vec<_>>());
+            self.push(all, &writes().copied().collect::<Vec<_>>());
         } else {
-            self.push(group);
+            self.push(all, group);
         }
     }
 
-    fn push(&mut self, group: &[PlacedCall<'_>]) {
+    fn push(&mut self, all: &Calls, group: &[PlacedCall<'_>]) {
         let partition = group[0].partition;
-        let calls: Calls = group.iter().map(|placed| placed.call.clone()).collect();
+        let first = group[0].index;
+        let is_consecutive = group[group.len() - 1].index == first + group.len() - 1;
+        let calls = if is_consecutive {
+            all.slice(first..first + group.len())
+        } else {
+            group.iter().map(|placed| placed.call.clone()).collect()
+        };
         self.indexes.extend(group.iter().map(|placed| placed.index));
         self.transactions.push(Transaction::new(partition, calls));
     }
@@ -177,7 +218,7 @@ mod tests {
             };
             let members = vec![Member::named("one")];
             let topology = Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, members, true);
-            let rounds = rounds(&topology.unwrap(), BucketId(0), &calls);
+            let rounds = rounds(&topology.unwrap(), BucketId(0), &calls.into());
             assert_eq!(rounds[0].indexes, order);
             assert_eq!(rounds[0].transactions.len(), transactions);
         }

@@ -2,6 +2,7 @@
 //! If it does not end there, `routing` decides on each step. This driver carries it out: it calls the local leader, sends
 //! a frame, or waits.
 
+mod attempt;
 mod batches;
 mod cutting;
 mod queue;
@@ -12,13 +13,13 @@ mod tests;
 
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use tokio::time::Instant;
 
 use super::retry;
-use super::router::{Router, gone, timeout_ms, unexpected};
+use super::router::{Router, gone};
 use super::source::no_cluster;
+use attempt::Attempt;
 pub use cutting::{BATCH_CALLS_MAX, Round, rounds};
-use queue::InFlight;
 pub(crate) use queue::Queues;
 pub use queue::{cork, uncork};
 pub use request::{TransactRequest, TransactResults};
@@ -29,13 +30,10 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
 use ringkeep_commands::{Call, Command, Outcome};
 use ringkeep_ring::preference::Nodes;
-use ringkeep_ring::shard::{Position, ShardId, Term};
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_wire::strong::{
-    Answer, Answers, Early, Sender, Transact, Transacted, Transaction, Transactions, Update,
-};
-use ringkeep_wire::{Request, Response};
-use routing::{Origin, Routing, Step, Target, View, Wait};
+use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Transaction, Update};
+use routing::{Origin, Routing, Step, View, Wait};
 
 /// The calling node, which may be an owner of the keys.
 pub trait LocalReplica: Send + Sync {
@@ -77,10 +75,53 @@ impl Router {
     pub async fn transact(
         self: &Arc<Self>,
         request: &TransactRequest,
-        mut topology: Option<Arc<Topology>>,
+        topology: Option<Arc<Topology>>,
         local: Option<&dyn LocalReplica>,
     ) -> Result<TransactResults> {
         request.check_size()?;
+        // The rare ways are boxed, so that the future of a usual call stays small.
+        let sending = match topology {
+            Some(topology)
+                if (topology.sealed || local.is_none())
+                    && topology.buckets.contains_key(&request.bucket) =>
+            {
+                Sending {
+                    router: self,
+                    request,
+                    local,
+                    topology,
+                }
+            }
+            other => Box::pin(self.prepare(request, other, local)).await?,
+        };
+        let Some((leader, transaction, mut attempt)) = sending.start_call() else {
+            return Box::pin(sending.transact_any()).await;
+        };
+        let rest = match sending
+            .finish(&mut attempt)
+            .await
+            .map(|mut answers| answers.swap_remove(0))
+        {
+            Ok(Answer::Transacted(done)) if is_final(&done, leader) => {
+                request.free_id(transaction.id, &self.session);
+                return Ok(TransactResults([Ok(done)].into()));
+            }
+            answer => {
+                let mut routing = sending.routing(transaction);
+                let step = sending.receive_first(&mut routing, leader, answer, &attempt);
+                Box::pin(sending.clone().drive(routing, step))
+            }
+        };
+        Ok(TransactResults([Ok(rest.await?)].into()))
+    }
+
+    /// Gets a sealed topology with the bucket of a request.
+    async fn prepare<'a>(
+        self: &'a Arc<Self>,
+        request: &'a TransactRequest,
+        mut topology: Option<Arc<Topology>>,
+        local: Option<&'a dyn LocalReplica>,
+    ) -> Result<Sending<'a>> {
         let is_sealed = topology.as_ref().is_some_and(|topology| topology.sealed);
         if let Some(local) = local
             && !is_sealed
@@ -101,29 +142,12 @@ impl Router {
                 .maybe_applied_if(is_repeated)
                 .with_request(request.retry.as_deref().map(str::to_owned))
         })?;
-        let sending = Sending {
+        Ok(Sending {
             router: self,
             request,
             local,
             topology,
-        };
-        let mut transactions = request.transactions.clone();
-        if let [transaction] = &mut *transactions
-            && let Some(name) = &request.retry
-        {
-            retry::restore(name, sending.topology.cluster, request, transaction)?;
-        } else if !request.is_forwarded {
-            sending.identify(&mut transactions).await?;
-        }
-        if transactions.len() > 1 {
-            // Boxed, so that the future of a single transaction stays small.
-            return Box::pin(sending.transact_all(&transactions)).await.lift();
-        }
-        let transaction = transactions
-            .pop()
-            .ok_or_else(|| Error::invalid("the request has no transaction"))?;
-        let done = sending.transact_one(transaction).await?;
-        Ok(TransactResults(smallvec![Ok(done)]))
+        })
     }
 }
 
@@ -165,39 +189,79 @@ impl<'a> Sending<'a> {
         )
     }
 
-    async fn transact_one(&self, mut transaction: Transaction) -> Result<Transacted> {
-        let partition = transaction.partition;
-        if self.request.is_forwarded && transaction.again {
-            // An owner has just failed the sender, and may fail this node, too.
-            Box::pin(self.probe(self.owners(partition))).await;
+    /// Queues a request with one ordinary transaction for its known leader.
+    fn start_call(&self) -> Option<(NodeNumber, Transaction, Attempt<'a>)> {
+        let [transaction] = &*self.request.transactions else {
+            return None;
+        };
+        if !self.may_share(transaction) {
+            return None;
         }
-        let mut asked = None;
-        if self.may_share(&transaction)
-            && let Some(leader) = self.known_leader(partition, &self.owners(partition))
-        {
-            match self.ask_in_turn(leader, &mut transaction).await {
-                Ok(Answer::Transacted(done)) if is_final(&done, leader) => {
-                    self.request.free_id(transaction.id, &self.router.session);
-                    return Ok(done);
-                }
-                answer => asked = Some((leader, answer)),
-            }
+        let leader =
+            self.known_leader(transaction.partition, &self.owners(transaction.partition))?;
+        let limit = self.attempt_limit();
+        let mut transaction = transaction.clone();
+        if transaction.writes() {
+            self.give_ids(
+                std::slice::from_mut(&mut transaction),
+                self.known_time(limit.made())?,
+            );
         }
-        Box::pin(self.route(transaction, asked)).await
+        let attempt = self.enqueue(leader, [transaction.clone()].into(), limit);
+        Some((leader, transaction, attempt))
     }
 
-    /// Searches for the leader. `asked` has the node and the answer of the first attempt, if there was one.
-    async fn route(
-        &self,
-        transaction: Transaction,
-        asked: Option<(NodeNumber, Result<Answer>)>,
-    ) -> Result<Transacted> {
+    /// Runs a request that `start_call` does not take.
+    async fn transact_any(&self) -> Result<TransactResults> {
+        let request = self.request;
+        let mut transactions = request.transactions.clone();
+        if let [transaction] = &mut *transactions
+            && let Some(name) = &request.retry
+        {
+            retry::restore(name, self.topology.cluster, request, transaction)?;
+        } else if !request.is_forwarded {
+            self.identify(&mut transactions).await?;
+        }
+        if transactions.len() > 1 {
+            return Box::pin(self.transact_all(&transactions)).await.lift();
+        }
+        let transaction = transactions
+            .pop()
+            .ok_or_else(|| Error::invalid("the request has no transaction"))?;
+        if request.is_forwarded && transaction.again {
+            // An owner has just failed the sender, and may fail this node, too.
+            Box::pin(self.probe(self.owners(transaction.partition))).await;
+        }
+        Ok(TransactResults(
+            [Ok(Box::pin(self.route(transaction)).await?)].into(),
+        ))
+    }
+
+    /// Searches for the leader.
+    fn route(&self, transaction: Transaction) -> impl Future<Output = Result<Transacted>> {
         let mut routing = self.routing(transaction);
-        let step = match asked {
-            Some((node, answer)) => routing.receive(node, answer, self),
-            None => routing.next(self),
-        };
-        self.clone().drive(routing, step).await
+        let step = routing.next(self);
+        self.clone().drive(routing, step)
+    }
+
+    /// Passes the answer to the first attempt of a transaction to its routing.
+    fn receive_first(
+        &self,
+        routing: &mut Routing<'_>,
+        node: NodeNumber,
+        mut answer: Result<Answer>,
+        attempt: &Attempt<'_>,
+    ) -> Step {
+        // The leader gives a batch only half of the time, so the call asks it again.
+        if let Ok(Answer::Failed(error)) = &answer
+            && error.kind() == ErrorKind::Timeout
+            && matches!(attempt, Attempt::Queued(_))
+            && !self.is_late()
+        {
+            routing.transaction.again |= error.maybe_applied();
+            answer = Ok(Answer::NotLeader(node));
+        }
+        routing.receive(node, answer, self)
     }
 
     /// Carries out the steps of a transaction until it has ended.
@@ -205,9 +269,8 @@ impl<'a> Sending<'a> {
         loop {
             step = match step {
                 Step::Ask(target) => {
-                    let transactions = smallvec![routing.transaction.clone()];
-
-                    let answers = self.ask(target, transactions).await;
+                    let mut attempt = self.ask(target, [routing.transaction.clone()].into());
+                    let answers = self.finish(&mut attempt).await;
                     let answer = answers.map(|mut answers| answers.swap_remove(0));
                     routing.receive(target.node(), answer, &self)
                 }
@@ -224,130 +287,11 @@ impl<'a> Sending<'a> {
     /// Whether the request is an ordinary call of this process, which can share its frame with others.
     fn may_share(&self, transaction: &Transaction) -> bool {
         let request = self.request;
-        let is_own = !request.is_forwarded && request.reply_bytes_max == u32::MAX;
-        let is_ordinary =
-            !request.stale && !request.has_independent_calls && request.retry.is_none();
+        let is_ordinary = !request.is_forwarded && !request.stale && request.retry.is_none();
         let is_quick = |call: &Call| !matches!(call.command, Command::Poll | Command::Snapshot);
-        is_own
-            && is_ordinary
+        is_ordinary
             && transaction.calls.first().is_some_and(is_quick)
             && self.origin() != Origin::Attached
-    }
-
-    /// Makes one attempt, and returns an answer for each transaction. The error is that of the connection.
-    fn ask(
-        &self,
-        target: Target,
-        transactions: Transactions,
-    ) -> impl Future<Output = Result<Answers>> {
-        let frame = match target {
-            Target::Send(node) if !self.request.is_long_poll() => {
-                Some(self.router.queues.begin(node, self.request.bucket))
-            }
-            _ => None,
-        };
-        self.ask_in(frame, target, transactions)
-    }
-
-    /// Like `ask`, in a frame that its queue has counted.
-    async fn ask_in(
-        &self,
-        frame: Option<InFlight>,
-        target: Target,
-        mut transactions: Transactions,
-    ) -> Result<Answers> {
-        let request = self.request;
-        let is_long_poll = request.is_long_poll();
-        let mut senders = SmallVec::<[_; 1]>::with_capacity(transactions.len());
-        let mut changed = Epoch::default();
-        for transaction in &mut transactions {
-            // This also removes what a client claims.
-            transaction.sender = self.sender(target, transaction);
-            if let Some(sender) = &mut transaction.sender {
-                sender.takes_update = frame.as_ref().is_some_and(|frame| frame.is_alone);
-            }
-            senders.push((transaction.partition, transaction.sender));
-            changed = changed.max(
-                self.topology
-                    .changed_for(transaction.partition, self.bucket()),
-            );
-        }
-        let count = transactions.len();
-        let deadline = self.router.attempt(request.deadline, !is_long_poll);
-        // A node answers a batch as a whole. It must give up on slow shards while the other answers still count.
-        let timeout_ms = timeout_ms(deadline).div_ceil(if count > 1 { 2 } else { 1 });
-        let mut batch = request.batch(
-            transactions,
-            self.topology.required_epoch(changed),
-            timeout_ms,
-        );
-        batch.is_shared = frame.as_ref().is_some_and(|frame| frame.is_shared);
-        if batch.is_shared && count > 1 {
-            batch.reply_bytes_max = batch.reply_bytes_max.min(queue::REPLY_BYTES_MAX);
-        }
-        batch.forward = matches!(target, Target::Forward(_));
-        let mut answers = if let (Target::Here(_), Some(local)) = (target, self.local) {
-            let answers = local.answer(batch).await;
-            answers.unwrap_or_else(|error| vec![Answer::Failed(error); count])
-        } else {
-            let asking =
-                self.router
-                    .peers
-                    .start_call(target.node(), Request::Transact(batch), deadline);
-            answers_of(asking.await?, count)
-        };
-        for (answer, (partition, sender)) in answers.iter_mut().zip(senders) {
-            if let (Answer::Early(early), Some(sender)) = (&*answer, sender) {
-                *answer = self
-                    .commit_early(early, partition, sender.term, deadline)
-                    .await;
-            }
-        }
-        self.note_time(&answers);
-        Ok(answers)
-    }
-
-    /// This node as the sender of a transaction, if its replica counts. An empty one has to reach all followers.
-    fn sender(&self, target: Target, transaction: &Transaction) -> Option<Sender> {
-        if !matches!(target, Target::Send(_)) || self.request.stale || transaction.calls.is_empty()
-        {
-            return None;
-        }
-        self.local?
-            .sender(self.request.shard(transaction.partition))
-    }
-
-    /// Makes an early answer final, once this node has stored its batch.
-    async fn commit_early(
-        &self,
-        early: &Early,
-        partition: PartitionId,
-        term: Term,
-        deadline: Deadline,
-    ) -> Answer {
-        let local = self.local.expect("only an owner is a sender");
-        let shard = self.request.shard(partition);
-        let position = Position {
-            term,
-            version: early.version,
-        };
-        let is_asked_for = |update: &&Update| update.shard == shard && update.term == term;
-        let carried = early.update.as_ref().filter(is_asked_for);
-        let mut stored = carried.map_or(Ok(()), |update| local.take_carried(update));
-        if stored.is_ok()
-            && let Some(arrival) = local.await_batch(shard, position, deadline)
-        {
-            stored = arrival.await;
-        }
-        match stored {
-            Ok(()) => Answer::Transacted(early.done.clone()),
-            Err(error) => {
-                let text = format!("this node has not stored the write: {}", error.message());
-                Answer::Failed(
-                    Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true),
-                )
-            }
-        }
     }
 
     async fn wait(&mut self, wait: Wait) -> Result<()> {
@@ -384,18 +328,29 @@ impl<'a> Sending<'a> {
 
     /// Gives an id and a time to each transaction that writes.
     async fn identify(&self, transactions: &mut [Transaction]) -> Result<()> {
-        let Router { env, session, .. } = &**self.router;
         let Some(first) = transactions.iter().find(|transaction| transaction.writes()) else {
             return Ok(());
         };
-        let known = session
-            .time(env.now())
-            .or_else(|| self.local.map(LocalReplica::now));
-        planted!(FirstWriteHasNoTime => let known = known.or(Some(Time(0))));
-        let time = match known {
+        let time = match self.known_time(self.router.env.now()) {
             Some(time) => time,
             None => Box::pin(self.ask_time(first.partition)).await?,
         };
+        self.give_ids(transactions, time);
+        Ok(())
+    }
+
+    fn known_time(&self, now: Instant) -> Option<Time> {
+        let known = self
+            .router
+            .session
+            .time(now)
+            .or_else(|| self.local.map(LocalReplica::now));
+        planted!(FirstWriteHasNoTime => return known.or(Some(Time(0))));
+        known
+    }
+
+    fn give_ids(&self, transactions: &mut [Transaction], time: Time) {
+        let session = &self.router.session;
         let floors = session.floors.read();
         for transaction in transactions
             .iter_mut()
@@ -405,7 +360,6 @@ impl<'a> Sending<'a> {
             transaction.id = session.begin();
             transaction.seen = time.max(floor.copied().unwrap_or_default());
         }
-        Ok(())
     }
 
     /// Asks any owner of a partition for the time.
@@ -418,20 +372,7 @@ impl<'a> Sending<'a> {
             request: &request,
             ..self.clone()
         };
-        Ok(sending
-            .route(Transaction::new(partition, []), None)
-            .await?
-            .now)
-    }
-
-    fn note_time(&self, answers: &[Answer]) {
-        for answer in answers.iter().rev() {
-            if let Answer::Transacted(done) = answer
-                && done.outcome != Outcome::Unknown
-            {
-                return self.router.session.heard(done.now, self.router.env.now());
-            }
-        }
+        Ok(sending.route(Transaction::new(partition, [])).await?.now)
     }
 }
 
@@ -490,14 +431,5 @@ impl View for Sending<'_> {
 
     fn is_late(&self) -> bool {
         self.request.deadline.passed()
-    }
-}
-
-/// The answer to each transaction of a batch.
-fn answers_of(response: Response, count: usize) -> Answers {
-    match response {
-        Response::Transacted(answers) if answers.len() == count => answers,
-        Response::Failed(error) => vec![Answer::Failed(error); count],
-        other => vec![Answer::Failed(unexpected(&other).maybe_applied_if(true)); count],
     }
 }

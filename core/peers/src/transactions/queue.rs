@@ -1,5 +1,6 @@
 //! The queue of calls for each leader, which may be this node. The first two concurrent callers send their own frames.
 //! Further calls are records in a batch, which leaves when the frame before it is answered. So batches grow with the load.
+//! A call has one transaction, or those of a `get_many` or a pipeline that are for this leader.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,20 +12,19 @@ use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber};
 use ringkeep_base::sync::Mutex;
 use ringkeep_ring::Topology;
-use ringkeep_wire::strong::{Answer, Transaction, Transactions};
-use smallvec::smallvec;
+use ringkeep_wire::strong::Answers;
+use ringkeep_wire::strong::{Answer, Transactions};
 use tokio::sync::{Notify, oneshot};
 
+use super::attempt::Attempt;
 use super::cutting::BatchSize;
 use super::routing::{Target, View};
 use super::{LocalReplica, Sending, TransactRequest};
-use crate::pool::closed;
 use crate::router::Router;
 
 /// The longest wait for the answer to another frame, which may have a slow shard or a long way.
 const WAIT_MAX: Duration = Duration::from_millis(1);
-/// The bytes of all replies to a batch. Calls with larger ones are repeated by themselves.
-pub(super) const REPLY_BYTES_MAX: u32 = 256 << 10;
+
 /// From this many queues on, the idle ones are removed before another is added.
 const QUEUES_KEPT: usize = 64;
 
@@ -74,11 +74,19 @@ struct OpenBatch {
 #[derive(Debug)]
 struct QueuedCalls {
     transactions: Transactions,
-    /// One for each transaction.
-    slots: Vec<oneshot::Sender<Result<Answer>>>,
+    /// One for each caller, in the order of the transactions.
+    slots: Vec<Slot>,
+    /// The sum of the callers' limits.
+    reply_bytes_max: u32,
     size: BatchSize,
     /// The newest topology of any caller.
     topology: Arc<Topology>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    transactions: usize,
+    answers: oneshot::Sender<Result<Answers>>,
 }
 
 /// A frame from its sending until its answer is processed.
@@ -88,12 +96,6 @@ pub(super) struct InFlight {
     pub(super) is_alone: bool,
     /// See `Transact::is_shared`.
     pub(super) is_shared: bool,
-}
-
-/// The way of a call's first attempt.
-enum Place {
-    Own(InFlight),
-    Queued(oneshot::Receiver<Result<Answer>>),
 }
 
 impl Queues {
@@ -144,89 +146,78 @@ impl Drop for InFlight {
 impl QueuedCalls {
     /// A canceled write must not replace what its caller has written since.
     fn remove_canceled(&mut self) {
-        for index in (0..self.slots.len()).rev() {
-            if self.slots[index].is_closed() {
-                self.slots.remove(index);
-                self.transactions.remove(index);
+        let mut start = 0;
+        self.slots.retain(|slot| {
+            let is_canceled = slot.answers.is_closed();
+            if is_canceled {
+                self.transactions.drain(start..start + slot.transactions);
+            } else {
+                start += slot.transactions;
             }
-        }
+            !is_canceled
+        });
     }
 
-    /// Adds a call, unless the batch is full.
-    fn add(&mut self, transaction: &Transaction, topology: &Arc<Topology>) -> Option<Place> {
-        if !self.size.try_add(&transaction.calls) {
-            return None;
+    /// Adds a call whose size was counted.
+    fn add(&mut self, transactions: Transactions, sending: &Sending<'_>) -> Attempt<'static> {
+        if sending.topology.epoch > self.topology.epoch {
+            self.topology = Arc::clone(&sending.topology);
         }
-        if topology.epoch > self.topology.epoch {
-            self.topology = Arc::clone(topology);
-        }
-        let (slot, answer) = oneshot::channel();
-        self.transactions.push(transaction.clone());
-        self.slots.push(slot);
-        Some(Place::Queued(answer))
+        self.reply_bytes_max = self
+            .reply_bytes_max
+            .saturating_add(sending.request.reply_share(&transactions));
+        let (answers, slot) = oneshot::channel();
+        self.slots.push(Slot {
+            transactions: transactions.len(),
+            answers,
+        });
+        self.transactions.extend(transactions);
+        Attempt::Queued(slot)
     }
 }
 
-impl Sending<'_> {
-    /// Makes the first attempt of a call at its known leader. The error is that of the connection.
-    pub(super) async fn ask_in_turn(
+impl<'a> Sending<'a> {
+    /// Begins the first attempt of a call at its known leader. `limit` is the end of that attempt.
+    pub(super) fn enqueue(
         &self,
         leader: NodeNumber,
-        transaction: &mut Transaction,
-    ) -> Result<Answer> {
-        match self.enqueue(leader, transaction) {
-            Place::Own(frame) => {
-                let target = Target::of(leader, self.origin());
-                let asking = self.ask_in(Some(frame), target, smallvec![transaction.clone()]);
-                // Boxed, so that the future of a queued call stays small.
-                Ok(Box::pin(asking).await?.swap_remove(0))
-            }
-            Place::Queued(answer) => match answer.await {
-                // The leader gives a batch only half of the time, so the call asks it again.
-                Ok(Ok(Answer::Failed(error)))
-                    if error.kind() == ErrorKind::Timeout && !self.is_late() =>
-                {
-                    transaction.again |= error.maybe_applied();
-                    Ok(Answer::NotLeader(leader))
-                }
-                Ok(answer) => answer,
-                Err(_) => Err(closed().maybe_applied_if(true)),
-            },
-        }
-    }
-
-    fn enqueue(&self, leader: NodeNumber, transaction: &Transaction) -> Place {
+        transactions: Transactions,
+        limit: Deadline,
+    ) -> Attempt<'a> {
         let queue = self.router.queues.get(leader, self.request.bucket);
         let mut locked = queue.lock();
         let open = locked.open.upgrade();
-        if open.is_none() && locked.shared_frames == 0 && CORKED.with_borrow(Option::is_none) {
-            let is_shared = locked.frames > 0;
-            return Place::Own(InFlight::begin(&queue, &mut locked, is_shared));
+        let is_idle =
+            open.is_none() && locked.shared_frames == 0 && CORKED.with_borrow(Option::is_none);
+        // A batch could outlast a call with a short timeout.
+        if is_idle || self.request.deadline <= limit {
+            let is_shared = is_idle && locked.frames > 0;
+            let frame = InFlight::begin(&queue, &mut locked, is_shared);
+            drop(locked);
+            return self.ask_in(
+                Some(frame),
+                Target::of(leader, self.origin()),
+                transactions,
+                limit,
+            );
         }
-        let repeatable = true;
-        let deadline = self.router.attempt(self.request.deadline, repeatable);
-        if deadline == self.request.deadline {
-            // The batch could outlast this call.
-            let is_shared = false;
-            return Place::Own(InFlight::begin(&queue, &mut locked, is_shared));
-        }
+        let size = BatchSize::of(&transactions);
         if let Some(open) = open {
             if let Some(calls) = &mut *open.calls.lock()
-                && let Some(place) = calls.add(transaction, &self.topology)
+                && calls.size.try_join(&size)
             {
-                return place;
+                return calls.add(transactions, self);
             }
             open.due.notify_one();
         }
         let mut calls = QueuedCalls {
             transactions: Transactions::new(),
             slots: Vec::new(),
-            size: BatchSize::default(),
+            reply_bytes_max: 0,
+            size,
             topology: Arc::clone(&self.topology),
         };
-        let place = calls
-            .add(transaction, &self.topology)
-            .expect("an empty batch takes any call");
+        let attempt = calls.add(transactions, self);
         let open = Arc::new(OpenBatch {
             calls: Mutex::new(Some(calls)),
             due: Notify::new(),
@@ -240,8 +231,8 @@ impl Sending<'_> {
         });
         self.router
             .env
-            .spawn(self.batch_task(leader, queue, deadline).run(open));
-        place
+            .spawn(self.batch_task(leader, queue, limit).run(open));
+        attempt
     }
 
     fn batch_task(&self, leader: NodeNumber, queue: SharedQueue, deadline: Deadline) -> BatchTask {
@@ -271,7 +262,7 @@ struct BatchTask {
 }
 
 impl BatchTask {
-    async fn run(self, open: Arc<OpenBatch>) {
+    async fn run(mut self, open: Arc<OpenBatch>) {
         let _is_due = self
             .router
             .env
@@ -288,12 +279,15 @@ impl BatchTask {
             transactions,
             slots,
             topology,
+            reply_bytes_max,
             ..
         } = calls;
         if slots.is_empty() {
             return;
         }
         let has_several = slots.len() > 1;
+        self.request.has_independent_calls = has_several;
+        self.request.reply_bytes_max = reply_bytes_max;
 
         let sending = Sending {
             router: &self.router,
@@ -302,19 +296,26 @@ impl BatchTask {
             topology,
         };
         let target = Target::of(self.leader, sending.origin());
-        match sending.ask_in(Some(frame), target, transactions).await {
-            Ok(answers) => {
-                for (slot, mut answer) in slots.into_iter().zip(answers) {
-                    if has_several && may_be_due_to_others(&answer) {
+        let mut attempt =
+            sending.ask_in(Some(frame), target, transactions, sending.attempt_limit());
+        match sending.finish(&mut attempt).await {
+            Ok(mut answers) => {
+                for answer in &mut answers {
+                    if has_several && may_be_due_to_others(answer) {
                         // The caller asks the same node again.
-                        answer = Answer::NotLeader(self.leader);
+                        *answer = Answer::NotLeader(self.leader);
                     }
-                    let _gone = slot.send(Ok(answer));
+                }
+                let mut answers = answers.into_iter();
+                for slot in slots {
+                    let _gone = slot
+                        .answers
+                        .send(Ok(answers.by_ref().take(slot.transactions).collect()));
                 }
             }
             Err(error) => {
                 for slot in slots {
-                    let _gone = slot.send(Err(error.clone()));
+                    let _gone = slot.answers.send(Err(error.clone()));
                 }
             }
         }

@@ -196,23 +196,9 @@ impl TransactRequest {
             bucket,
             trace,
             stale,
-            mut reply_bytes_max,
             ..
         } = *self;
-        if reply_bytes_max < u32::MAX && transactions.len() < self.transactions.len() {
-            let count = |all: &[Transaction]| {
-                all.iter()
-                    .map(|one| one.calls.len().max(1) as u64)
-                    .sum::<u64>()
-            };
-            let share =
-                u64::from(reply_bytes_max) * count(&transactions) / count(&self.transactions);
-            reply_bytes_max = u32::try_from(share).unwrap_or(reply_bytes_max);
-        }
-        // The caller could not split a transaction that may have been executed.
-        if self.has_independent_calls && !transactions.iter().any(|transaction| transaction.again) {
-            reply_bytes_max = reply_bytes_max.min(INDEPENDENT_REPLY_BYTES_MAX);
-        }
+        let reply_bytes_max = self.reply_share(&transactions);
         Transact {
             bucket,
             epoch,
@@ -224,6 +210,26 @@ impl TransactRequest {
             reply_bytes_max,
             transactions,
         }
+    }
+
+    /// The most bytes of the replies to some of these transactions.
+    pub(super) fn reply_share(&self, transactions: &[Transaction]) -> u32 {
+        let mut reply_bytes_max = self.reply_bytes_max;
+        if reply_bytes_max < u32::MAX && transactions.len() < self.transactions.len() {
+            let count = |all: &[Transaction]| {
+                all.iter()
+                    .map(|one| one.calls.len().max(1) as u64)
+                    .sum::<u64>()
+            };
+            let share =
+                u64::from(reply_bytes_max) * count(transactions) / count(&self.transactions);
+            reply_bytes_max = u32::try_from(share).unwrap_or(reply_bytes_max);
+        }
+        // The caller could not split a transaction that may have been executed.
+        if self.has_independent_calls && !transactions.iter().any(|transaction| transaction.again) {
+            reply_bytes_max = reply_bytes_max.min(INDEPENDENT_REPLY_BYTES_MAX);
+        }
+        reply_bytes_max
     }
 
     /// Frees the slot of an id, unless another node or an earlier call has taken it.

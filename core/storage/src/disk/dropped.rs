@@ -175,10 +175,7 @@ impl Shared {
             let stack = self.stack.write();
             self.check_open()?;
             let (lsn, _) = self.log.append(&batch)?;
-            stack
-                .active
-                .lock(batch.operations())
-                .insert(lsn, batch.operations());
+            stack.active.lock(&batch).insert(lsn, &batch);
             // First hide the range: removing a tombstone uncovers the value in the tables.
             self.dropped.add(bounds.clone(), lsn);
             stack.active.remove_range(&bounds.from, &bounds.to);
@@ -261,10 +258,7 @@ impl Shared {
         // This advances nothing. It only checks that the range was not dropped again.
         if self.dropped.advance(drop, drop.next.clone()) {
             let (lsn, _) = self.log.append(&batch)?;
-            stack
-                .active
-                .lock(batch.operations())
-                .insert(lsn, batch.operations());
+            stack.active.lock(&batch).insert(lsn, &batch);
             self.dropped.forget(&drop.bounds);
         }
         Ok(())

@@ -204,7 +204,7 @@ pub(super) fn keys_in(frame: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 fn encode(buffer: &mut Vec<u8>, batch: &Batch) {
-    for Operation { key, value } in batch.operations() {
+    for Operation { key, value, .. } in batch.operations() {
         let key_length = u16::try_from(key.len())
             .expect("keys are bounded when a batch is checked")
             .to_le_bytes();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringkeep_base::sync::RwLock;
 
 use super::ranges::Ranges;
-use crate::engine::Operation;
+use crate::engine::Batch;
 use crate::key::{Bounds, after};
 
 /// The memory for gaps, enough for thousands, and as much for their tails. If they need more, all are forgotten.
@@ -75,15 +75,15 @@ impl Gaps {
     }
 
     /// Removes the keys that a batch puts. The writer holds their locks in the memtable, and inserts them next.
-    pub(super) fn fill(&self, operations: &[Operation]) {
+    pub(super) fn fill(&self, batch: &Batch) {
         if !self.any.load(Ordering::Acquire) {
             return;
         }
         let keys = || {
-            operations
-                .iter()
+            batch
+                .operations()
                 .filter(|operation| operation.value.is_some())
-                .map(|put| &put.key)
+                .map(|put| put.key)
         };
         let is_affected = |state: &State| {
             keys().any(|key| {

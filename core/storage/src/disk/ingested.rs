@@ -31,14 +31,14 @@ struct SortedBatch {
 }
 
 impl SortedBatch {
-    fn new(puts: &[Operation]) -> Self {
-        let size = |put: &Operation| put.key.len() + put.value.as_ref().map_or(0, Bytes::len);
+    fn new(puts: &[Operation<'_>]) -> Self {
+        let size = |put: &Operation<'_>| put.key.len() + put.value.map_or(0, <[u8]>::len);
         let mut bytes = buffer::with_capacity(puts.iter().map(size).sum());
         let mut spans = Vec::with_capacity(puts.len());
         for put in puts {
             let key = bytes.len();
-            bytes.extend_from_slice(&put.key);
-            bytes.extend_from_slice(put.value.as_deref().unwrap_or_default());
+            bytes.extend_from_slice(put.key);
+            bytes.extend_from_slice(put.value.unwrap_or_default());
             spans.push(Span {
                 key,
                 value: key + put.key.len(),
@@ -75,30 +75,30 @@ pub(super) struct Ingested {
 }
 
 /// Splits operations into the longest sequences of puts with ascending keys, and single deletes.
-pub(super) fn sorted_parts(operations: &[Operation]) -> impl Iterator<Item = &[Operation]> {
-    let is_large = operations.len() >= PUTS_MIN;
-    operations
-        .chunk_by(move |a, b| is_large && a.value.is_some() && b.value.is_some() && a.key < b.key)
+pub(super) fn sorted_parts<'a>(
+    operations: &'a [Operation<'a>],
+) -> impl Iterator<Item = &'a [Operation<'a>]> {
+    operations.chunk_by(|a, b| a.value.is_some() && b.value.is_some() && a.key < b.key)
 }
 
 impl Ingested {
     /// Adds one of the `sorted_parts` and returns its memory use. Returns `None` and adds nothing if the part is
     /// small, or if it overlaps an earlier one.
-    pub(super) fn add(&self, puts: &[Operation]) -> Option<u64> {
+    pub(super) fn add(&self, puts: &[Operation<'_>]) -> Option<u64> {
         let [first, .., last] = puts else { return None };
         if puts.len() < PUTS_MIN {
             return None;
         }
         let mut batches = self.batches.write();
         let next = batches
-            .range::<[u8], _>((Bound::Included(&*first.key), Bound::Unbounded))
+            .range::<[u8], _>((Bound::Included(first.key), Bound::Unbounded))
             .next();
         if next.is_some_and(|(_, next)| *next.first_key() <= *last.key) {
             return None;
         }
         let batch = SortedBatch::new(puts);
         let size = batch.size();
-        batches.insert(Box::from(&*last.key), batch);
+        batches.insert(Box::from(last.key), batch);
         self.any.store(true, Ordering::Release);
         Some(size)
     }

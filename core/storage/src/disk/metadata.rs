@@ -240,24 +240,18 @@ impl MetadataFiles {
 
     /// Applies the metadata changes of a batch that the main log has accepted.
     pub(super) fn take(&mut self, lsn: Lsn, batch: &Batch) {
-        if !batch
-            .operations()
-            .iter()
-            .any(|operation| is_own(&operation.key))
-        {
+        if !batch.operations().any(|operation| is_own(operation.key)) {
             return;
         }
         let mut changes = Batch::new();
         {
             let mut known = self.known.0.write();
-            for Operation { key, value } in batch
-                .operations()
-                .iter()
-                .filter(|change| is_own(&change.key))
+            for Operation { key, value, .. } in
+                batch.operations().filter(|change| is_own(change.key))
             {
                 // Copy: a slice would keep the whole network message in memory.
                 let key = Bytes::copy_from_slice(key);
-                if let Some(value) = value.as_ref().map(|value| Bytes::copy_from_slice(value)) {
+                if let Some(value) = value.map(Bytes::copy_from_slice) {
                     changes.put(key.clone(), value.clone());
                     known.insert(key, value);
                 } else {

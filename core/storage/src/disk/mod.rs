@@ -42,7 +42,7 @@ mod size_tests;
 mod sstable;
 mod stack;
 mod syncing;
-mod table;
+pub(crate) mod table;
 mod tables;
 mod tampering;
 #[cfg(test)]

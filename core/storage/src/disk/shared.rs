@@ -232,21 +232,21 @@ impl Shared {
         if !self.log.reserve.is_spent() || !batch.uses_reserve() {
             self.admit()?;
         }
-        let operations = batch.operations();
+
         let (lsn, full) = {
             let stack = self.stack.read();
             self.check_open()?;
-            let mut puts = operations
-                .iter()
+            let mut puts = batch
+                .operations()
                 .filter(|operation| operation.value.is_some());
-            if let Some(operation) = puts.find(|operation| self.dropped.covers(&operation.key)) {
-                return Err(dropped(&operation.key));
+            if let Some(operation) = puts.find(|operation| self.dropped.covers(operation.key)) {
+                return Err(dropped(operation.key));
             }
-            let shards = stack.active.lock(operations);
+            let shards = stack.active.lock(batch);
             // Append while the shards are locked: log and memtable must agree on the order of writes.
             let (lsn, log_bytes) = self.log.append(batch)?;
-            self.gaps.fill(operations);
-            shards.insert(lsn, operations);
+            self.gaps.fill(batch);
+            shards.insert(lsn, batch);
             (lsn, self.is_full(&stack, log_bytes))
         };
         if full {

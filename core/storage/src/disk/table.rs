@@ -13,7 +13,9 @@ use ringkeep_base::sync::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::ingested::PUTS_MIN;
 use super::ingested::{Ingested, sorted_parts};
+use crate::engine::Batch;
 use crate::engine::{Lsn, Operation};
 use crate::key::DATA;
 use crate::tree_key::TreeKey;
@@ -35,15 +37,15 @@ const SHARED_BYTES_MIN: usize = 512 << 10;
 const SAMPLED: usize = 8;
 
 /// A key with its value, or `None` for a tombstone.
-pub(super) type Entry = (Bytes, Option<Bytes>);
+pub(crate) type Entry = (Bytes, Option<Bytes>);
 
 /// One page of entries in key order.
 #[derive(Debug, Default)]
-pub(super) struct Page {
+pub(crate) struct Page {
     /// The entries. Keys removed during the read are missing, so a page may be short or empty before the end.
-    pub(super) entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
     /// The next page continues after this key. `None` at the end of the range.
-    pub(super) after: Option<Bytes>,
+    pub(crate) after: Option<Bytes>,
 }
 
 /// The newest version of a key.
@@ -73,11 +75,11 @@ enum Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    fn of(value: Option<&'a Bytes>) -> Self {
-        match value {
-            None => Self::Delete,
-            Some(value) if value.len() < SHARED_BYTES_MIN => Self::Copy(value),
-            Some(value) => Self::Share(value),
+    fn of(operation: Operation<'a>) -> Self {
+        match (operation.value, operation.shared) {
+            (None, _) => Self::Delete,
+            (_, Some(value)) if value.len() >= SHARED_BYTES_MIN => Self::Share(value),
+            (Some(value), _) => Self::Copy(value),
         }
     }
 }
@@ -131,19 +133,21 @@ impl Slot {
         }
     }
 
+    fn value_bytes(&self) -> usize {
+        match &self.value {
+            Value::Large(value) => value.len(),
+            _ => self.bytes.len() - self.key_bytes,
+        }
+    }
+
     /// Approximate memory use in bytes.
     fn size(&self) -> u64 {
-        let large = if let Value::Large(value) = &self.value {
-            value.len()
-        } else {
-            0
-        };
         let indexed = if self.key_bytes > TreeKey::INLINE_BYTES {
             self.key_bytes
         } else {
             0
         };
-        (ENTRY_BYTES + self.bytes.len() + large + indexed) as u64
+        (ENTRY_BYTES + self.key_bytes + self.value_bytes() + indexed) as u64
     }
 }
 
@@ -179,7 +183,7 @@ impl Index {
 }
 
 /// Hash that selects the shard and the slot.
-pub(super) fn hash(key: &[u8]) -> u64 {
+pub(crate) fn hash(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
 
@@ -190,7 +194,7 @@ fn shard_of(hash: u64) -> usize {
 
 /// A memtable.
 #[derive(Debug)]
-pub(super) struct MemoryTable {
+pub(crate) struct MemoryTable {
     shards: [Mutex<Shard>; SHARDS],
     index: Mutex<Index>,
     /// A slot hides the ingested version of its key.
@@ -215,7 +219,7 @@ pub(super) struct Locked<'a> {
 }
 
 impl MemoryTable {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::new(Shard::new())),
             index: Mutex::default(),
@@ -229,7 +233,7 @@ impl MemoryTable {
     }
 
     /// Approximate memory use in bytes, including overhead.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
@@ -275,7 +279,7 @@ impl MemoryTable {
     }
 
     /// Returns the value or tombstone of a key, or `None` if the table has neither.
-    pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<Option<Bytes>> {
+    pub(crate) fn get(&self, hash: u64, key: &[u8]) -> Option<Option<Bytes>> {
         self.look(hash, key, Slot::value)
             .or_else(|| self.ingested.get(key).map(Some))
     }
@@ -285,16 +289,16 @@ impl MemoryTable {
         shard.find(hash, |slot| slot.has_key(hash, key)).map(look)
     }
 
-    /// Locks the shards of these operations, in ascending order to prevent deadlocks.
-    pub(super) fn lock(&self, operations: &[Operation]) -> Locked<'_> {
-        let mut hashes = SmallVec::with_capacity(operations.len());
+    /// Locks the shards of a batch, in ascending order to prevent deadlocks.
+    pub(super) fn lock(&self, batch: &Batch) -> Locked<'_> {
+        let mut hashes = SmallVec::with_capacity(batch.len());
         let mut numbers = 0_u32;
-        for operation in operations {
-            let hash = hash(&operation.key);
+        for operation in batch.operations() {
+            let hash = hash(operation.key);
             hashes.push(hash);
             numbers |= 1 << shard_of(hash);
         }
-        let mut guards = SmallVec::with_capacity(operations.len().min(SHARDS));
+        let mut guards = SmallVec::with_capacity(batch.len().min(SHARDS));
         let mut left = numbers;
         while let Some(shard) = self.shards.get(left.trailing_zeros() as usize) {
             guards.push(shard.lock());
@@ -307,6 +311,47 @@ impl MemoryTable {
             numbers,
             guards,
         }
+    }
+
+    /// Ingests the sorted parts of a batch. Returns for each change whether it is among them.
+    fn ingest(&self, batch: &Batch) -> Vec<bool> {
+        let operations: Vec<_> = batch.operations().collect();
+        let mut is_ingested = Vec::with_capacity(batch.len());
+        for part in sorted_parts(&operations) {
+            let bytes = self.ingested.add(part);
+            self.bytes.fetch_add(bytes.unwrap_or(0), Ordering::Relaxed);
+            is_ingested.resize(is_ingested.len() + part.len(), bytes.is_some());
+        }
+        is_ingested
+    }
+
+    /// Applies a change to a table that has all data, so that a delete needs no tombstone. Returns the size of the former value.
+    pub(crate) fn replace(&self, key: &[u8], value: Option<&[u8]>) -> Option<usize> {
+        let hash = hash(key);
+        let mut shard = self.shards.get(shard_of(hash))?.lock();
+        if let Some(value) = value {
+            // A shared value could keep the rest of its message in memory for good.
+            let change = Change::Copy(value);
+            let former = shard
+                .find(hash, |slot| slot.has_key(hash, key))
+                .map(Slot::value_bytes);
+            if self.insert(&mut shard, hash, key, change) {
+                self.index.lock().settle();
+            }
+            return former;
+        }
+        let (former, _) = shard
+            .find_entry(hash, |slot| slot.has_key(hash, key))
+            .ok()?
+            .remove();
+        if shard.len() < shard.capacity() / 8 {
+            shard.shrink_to_fit(|slot| slot.hash);
+        }
+        self.bytes.fetch_sub(former.size(), Ordering::Relaxed);
+        let mut index = self.index.lock();
+        index.settle();
+        index.ordered.remove(&TreeKey::new(key));
+        Some(former.value_bytes())
     }
 
     /// Inserts a change from the log. Only for recovery, which is single-threaded.
@@ -360,7 +405,7 @@ impl MemoryTable {
     }
 
     /// Returns at most `max` entries between `from` and `to`.
-    pub(super) fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
+    pub(crate) fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
         let slots = self.page_of_slots(from, to, max);
         let ingested = self.ingested.entries(
             from,
@@ -463,26 +508,27 @@ impl MemoryTable {
 
 impl Locked<'_> {
     /// Inserts a batch that the log has accepted as `lsn`, which makes it visible.
-    pub(super) fn insert(mut self, lsn: Lsn, operations: &[Operation]) {
+    pub(super) fn insert(mut self, lsn: Lsn, batch: &Batch) {
+        let is_ingested = if batch.len() >= PUTS_MIN {
+            self.table.ingest(batch)
+        } else {
+            Vec::new()
+        };
         let mut should_sort = false;
-        let mut hashes = self.hashes.iter();
-        for part in sorted_parts(operations) {
-            let ingested = self.table.ingested.add(part);
-            if let Some(bytes) = ingested {
-                self.table.bytes.fetch_add(bytes, Ordering::Relaxed);
-            }
-            for (Operation { key, value }, hash) in part.iter().zip(&mut hashes) {
-                let earlier = self.numbers & ((1 << shard_of(*hash)) - 1);
-                let Some(shard) = self.guards.get_mut(earlier.count_ones() as usize) else {
-                    unreachable!("lock took the shard of every operation");
-                };
-                // A slot hides the ingested version, so one that exists must get the new value, too.
-                if ingested.is_none()
-                    || shard.find(*hash, |slot| slot.has_key(*hash, key)).is_some()
-                {
-                    let change = Change::of(value.as_ref());
-                    should_sort |= self.table.insert(shard, *hash, key, change);
-                }
+        for (index, (operation, hash)) in batch.operations().zip(&self.hashes).enumerate() {
+            let earlier = self.numbers & ((1 << shard_of(*hash)) - 1);
+            let Some(shard) = self.guards.get_mut(earlier.count_ones() as usize) else {
+                unreachable!("lock took the shard of every operation");
+            };
+            // A slot hides the ingested version, so one that exists must get the new value, too.
+            if is_ingested.get(index) != Some(&true)
+                || shard
+                    .find(*hash, |slot| slot.has_key(*hash, operation.key))
+                    .is_some()
+            {
+                should_sort |=
+                    self.table
+                        .insert(shard, *hash, operation.key, Change::of(operation));
             }
         }
         if should_sort {
@@ -546,11 +592,10 @@ mod tests {
     fn a_sorted_batch_takes_little_memory_and_is_ordered_with_other_writes() {
         let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
         let table = filled(10);
-        let puts = (5..1_005).map(|number| Operation {
-            key: key(number),
-            value: Some(Bytes::from("sorted")),
-        });
-        let puts: Vec<_> = puts.collect();
+        let mut puts = Batch::new();
+        for number in 5..1_005 {
+            puts.put(key(number), Bytes::from("sorted"));
+        }
         table.lock(&puts).insert(Lsn(2), &puts);
         assert!(
             table.bytes() < filled(1_000).bytes() / 3,
@@ -592,10 +637,8 @@ mod tests {
         let large = Bytes::from(vec![7; 1_000_000]);
         for (value, is_shared) in [(large.clone(), true), (large.slice(..10_000), false)] {
             let table = MemoryTable::new();
-            let puts = [Operation {
-                key: Bytes::from("key"),
-                value: Some(value),
-            }];
+            let mut puts = Batch::new();
+            puts.put(Bytes::from("key"), value);
             table.lock(&puts).insert(Lsn(1), &puts);
             let stored = table.get(hash(b"key"), b"key").unwrap().unwrap();
             assert_eq!(stored.as_ptr() == large.as_ptr(), is_shared);

@@ -70,8 +70,7 @@ fn log_bytes_are_as_pinned() {
         let read: Vec<_> = Operations::new(frame.payload).map(Option::unwrap).collect();
         let expected: Vec<_> = batch
             .operations()
-            .iter()
-            .map(|operation| (&*operation.key, operation.value.as_deref()))
+            .map(|operation| (operation.key, operation.value))
             .collect();
         assert_eq!(read, expected);
     }

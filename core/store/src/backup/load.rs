@@ -156,7 +156,7 @@ pub(super) async fn run_each(store: &Store, bucket: &Bucket, calls: &[Call]) -> 
         caller: Caller::Thread,
         stale: false,
     };
-    let results = bucket.run_each(&resolved, calls, many).await;
+    let results = bucket.run_each(&resolved, &calls.into(), many).await;
     results
         .into_iter()
         .map(|result| result.map(|(reply, _)| reply))

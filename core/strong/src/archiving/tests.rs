@@ -85,8 +85,8 @@ impl History {
             committed: Time(0),
             replicated: Time(0),
             page: None,
-            batches: vec![BatchInfo::new(position, [key.clone()].iter(), None)],
-            records: vec![self.record(key)],
+            batches: smallvec::smallvec![BatchInfo::new(position, [key.clone()].iter(), None)],
+            records: smallvec::smallvec![self.record(key)],
             large_outcomes: Vec::new(),
         }
     }
@@ -146,7 +146,7 @@ impl History {
                 to: Some(Bytes::new()),
                 ..Page::default()
             })),
-            records: Vec::new(),
+            records: Default::default(),
             ..update.clone()
         };
         let Updated::CatchingUp(progress) = self.send(question).await else {

@@ -18,7 +18,7 @@ impl Leading {
     }
 
     /// Takes over the leases of earlier terms, before the first batch.
-    pub(crate) fn inherit_leases(&mut self, mut named: Vec<LeaseHolder>, now: Duration) {
+    pub fn inherit_leases(&mut self, mut named: Vec<LeaseHolder>, now: Duration) {
         named.retain(|holder| holder.node != self.term.leader);
         self.holders.adopt(&named, now);
     }

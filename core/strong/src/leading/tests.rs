@@ -90,12 +90,13 @@ async fn a_read_waits_for_a_confirmation_from_after_its_arrival() {
     leading.next_read_index();
     assert!(!leading.is_settled(Time(1)));
     let env = ringkeep_base::Env::system(tokio::runtime::Handle::current()).unwrap();
-    let mut done = leading.wait(Time(1), env.now());
+    let settlement = crate::settlement::Settlement::default();
+    leading.wait(Time(1), env.now(), settlement.waiter());
     leading.followed(NodeNumber(3), at, earlier);
     assert!(
-        done.try_recv().is_err(),
+        leading.has_waiting(),
         "the update started before the read, so it cannot confirm it"
     );
     leading.followed(NodeNumber(2), at, leading.read_index());
-    done.try_recv().unwrap();
+    assert!(matches!(settlement.into_results()[..], [Some(Ok(()))]));
 }

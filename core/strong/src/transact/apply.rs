@@ -7,8 +7,9 @@ use std::sync::Arc;
 use smallvec::smallvec;
 
 use super::{Leader, Run, is_load, is_only};
-use crate::append::UnstoredBatch;
+use crate::append::Appended;
 use crate::execute::{LeaderParts, WriteSet, execute_at};
+use crate::leading::Message;
 use crate::outcomes::RequestState;
 use crate::shard::{Shard, State};
 use crate::{keys, waiters};
@@ -43,10 +44,12 @@ impl Leader {
         let identified = writes && *id != RequestId::default();
         if identified && let Some(known) = Self::recognise(state, transaction, cancels)? {
             let reserved = match &known {
-                Outcome::Done { replies, .. } => {
-                    replies.iter().try_for_each(|reply| run.room.reserve(reply))
+                Outcome::Done { replies, .. } => replies
+                    .iter()
+                    .try_for_each(|reply| run.progress.room.reserve(reply)),
+                Outcome::Refused { found, .. } => {
+                    run.progress.room.reserve(&Reply::found(found.clone()))
                 }
-                Outcome::Refused { found, .. } => run.room.reserve(&Reply::found(found.clone())),
                 Outcome::Forgotten { .. } | Outcome::Unknown => Ok(()),
             };
             return reserved
@@ -69,12 +72,12 @@ impl Leader {
         planted!(ForgetsRefusals => let is_retried_write = false);
         if changes.0.is_empty() && !is_retried_write {
             if let Some(leading) = &mut state.leading {
-                leading.begin_read(transaction.sender);
+                leading.step(Message::Read(transaction.sender));
             }
             return Ok(Ok(outcome));
         }
         let version = match self.appender.next_version(
-            run.reading(&self.deps.env),
+            run.reading(),
             state.backlog.position().version.max(*seen).max(floor),
         ) {
             Ok(version) => version,
@@ -97,7 +100,7 @@ impl Leader {
             self.appender
                 .write(shard.id, state, version, changes, kept, shares_write)?
         {
-            run.unstored.batches.push(UnstoredBatch {
+            run.ready.appended.push(Appended {
                 shard: Arc::clone(shard),
                 lsn,
                 position,
@@ -156,7 +159,14 @@ impl Leader {
             rules,
         });
         let rules = self.limits.rules(run.bucket);
-        let executed = execute_at(leader, calls, &|| *policy, rules, &mut run.room, &mut read);
+        let executed = execute_at(
+            leader,
+            calls,
+            &|| *policy,
+            rules,
+            &mut run.progress.room,
+            &mut read,
+        );
         if let Some(leading) = &mut state.leading {
             waiters::start_timers(&self.deps.env, shard, leading);
         }

@@ -55,21 +55,20 @@ impl Leader {
             }
             _ => None,
         };
+        let is_lone_call = run.request.transactions.len() == 1;
         let carrier = early_sender.filter(|sender| {
-            sender.takes_update
+            is_lone_call
+                && sender.takes_update
                 && !run.bucket.local_reads
                 && leading.may_carry(sender.node, backlog)
         });
-        // Under load, updates should wait in the queue and share a message. Otherwise that only wakes another thread.
-        // A caller without a task id is a thread of the application.
-        let is_lone_call = run.request.transactions.len() == 1
-            && (carrier.is_some() || tokio::task::try_id().is_none());
+
         let mut quorum = None;
         if is_lone_call && is_new_write && is_small(transaction) && leading.may_defer(backlog) {
             self.replicator.deferred.add(shard, leading);
             quorum = match early_sender {
                 Some(sender) => Some(Nodes::from_slice(&[sender.node])),
-                None => leading.nearest_quorum(|node| self.deps.peers.latency(node)),
+                None => run.ready.nearest_quorum(leading),
             };
         }
         let is_due = |follower: &Follower| {
@@ -77,30 +76,33 @@ impl Leader {
                 .as_ref()
                 .is_none_or(|quorum| quorum.contains(&follower.node))
         };
-        let claimed = if is_lone_call {
-            leading.claim_followers(before, is_due)
-        } else {
-            Nodes::new()
-        };
+        let term = leading.term;
+        let mut carried_to = None;
+        for follower in leading.followers() {
+            // The update of a follower that lacks more may need the disk, so a task builds it.
+            if !follower.busy
+                && follower.is_in_sync()
+                && follower.position == before
+                && is_due(follower)
+            {
+                follower.busy = true;
+                if carrier.is_some_and(|sender| sender.node == follower.node) {
+                    carried_to = Some(follower.node);
+                } else {
+                    run.ready.update(shard, term, follower.node);
+                }
+            }
+        }
         self.replicator.notify_if(shard, leading, is_due);
         if early_sender.is_none() {
             run.wait(index, shard, leading, version);
         }
-        let term = leading.term;
         drop(state);
-        let mut update = None;
-        for node in claimed {
-            if carrier.is_some_and(|sender| sender.node == node) {
-                update = self.replicator.carry(shard, term, node);
-            } else {
-                self.replicator.send_now(shard, term, node);
-            }
-        }
         match answer {
             Answer::Transacted(done) if early_sender.is_some() => Answer::Early(Box::new(Early {
                 done,
                 version,
-                update,
+                update: carried_to.and_then(|node| self.replicator.carry(shard, term, node)),
             })),
             answer => answer,
         }

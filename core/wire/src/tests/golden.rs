@@ -144,15 +144,8 @@ fn golden_bytes_decode_to_their_messages() {
         Kind::ALL,
         "every kind has a vector"
     );
-    let forwarded = format!(
-        "{:?} {:?}",
-        Some(ORIGIN),
-        Request::Control(Bytes::from_static(b"inside"))
-    );
-    let hello = [
-        ("hello".to_owned(), format!("{:?}", samples::hello())),
-        ("forwarded".to_owned(), forwarded),
-    ];
+
+    let hello = [("hello".to_owned(), format!("{:?}", samples::hello()))];
     let requests = samples::requests(TRACE)
         .into_iter()
         .map(|(n, m)| (format!("request: {n}"), format!("{m:?}")));

@@ -110,8 +110,8 @@ fn update(since: Position, page: Option<Page>) -> Update {
         committed,
         replicated,
         page,
-        batches,
-        records,
+        batches: Vec::into(batches),
+        records: Vec::into(records),
         large_outcomes: if latest {
             vec![(11, bytes("outcome"))]
         } else {
@@ -290,7 +290,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
             now,
         })
     };
-    let transacted = |outcome| Response::Transacted(vec![ended(outcome)]);
+    let transacted = |outcome| Response::Transacted([ended(outcome)].into());
     let lists = [
         Reply::Array(vec![Reply::Ok, Reply::NullArray]),
         Reply::Set(vec![Reply::Integer(-3)]),
@@ -382,7 +382,10 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
             transacted(Outcome::Forgotten { version: Time(78) }),
         ),
         ("unknown transaction", transacted(Outcome::Unknown)),
-        ("other answers", Response::Transacted(others.into())),
+        (
+            "other answers",
+            Response::Transacted(others.into_iter().collect()),
+        ),
         ("replicated", Response::Replicated(answers)),
         ("vote", Response::Vote(vote)),
         ("listed", Response::Listed(listed)),
@@ -448,7 +451,10 @@ pub(super) fn any_response(seed: u64) -> Response {
     response
 }
 
-fn shuffle<T: Clone>(items: &mut Vec<T>, random: &mut SmallRng) {
+fn shuffle<T: Clone, L: Default + std::ops::Deref<Target = [T]> + FromIterator<T>>(
+    items: &mut L,
+    random: &mut SmallRng,
+) {
     let count = random.random_range(0..2 * items.len().max(1));
     let all = std::mem::take(items);
     *items = (0..count)

@@ -1,12 +1,12 @@
 //! Actions of candidates and leaders: win elections, execute requests, write batches and answer.
 
 use super::history::{Op, Pair, Progress};
+use super::shipped::Question;
 use super::state::{
     Changes, Data, Leader, NODES, Set, State, Waiting, count, has, number, numbered, numbered_node,
 };
-use super::world::{Stage, World};
+use super::world::World;
 use super::{Attempt, Flaw};
-use ringkeep_ring::majority;
 
 impl World {
     /// A node becomes a candidate in a new term, for the owners in stage `stage`. No other node
@@ -30,37 +30,21 @@ impl World {
             || leader.votes == stage.remaining()
     }
 
-    /// Whether these nodes suffice to commit a batch of this leader, or to confirm that it still
-    /// leads.
-    pub(super) fn suffices(&self, leader: &Leader, nodes: Set) -> bool {
-        let Stage {
-            present,
-            next,
-            removed,
-            learning,
-            ..
-        } = *self.stage(leader.stage);
-        let agrees = |set: Set| count(nodes & set & !removed) >= majority(count(set & !removed));
-        agrees(present)
-            && (next == 0 || learning || self.flaw == Flaw::OneSetCommits || agrees(next))
-    }
-
-    pub(super) fn is_committed(&self, state: &State, leader: &Leader, batch: u8) -> bool {
-        let reached =
-            |node: &usize| state.position(leader.acknowledged[*node]) >= state.position(batch);
-        let lacks = |holder: usize| state.leaders[holder].term != leader.term && !reached(&holder);
-        let waits = leader.awaits_holder && lacks(usize::from(state.lease.holder) - 1);
-        leader.committed != 0 && state.position(leader.committed) >= state.position(batch)
-            || !waits
-                && self.suffices(
-                    leader,
-                    (0..NODES).filter(reached).map(|node| 1 << node).sum(),
-                )
+    pub(super) fn is_committed(&self, state: &State, node: usize, batch: u8) -> bool {
+        let leader = &state.leaders[node];
+        if leader.committed != 0 && state.position(leader.committed) >= state.position(batch) {
+            return true;
+        }
+        let has_stored =
+            |other: &usize| state.position(leader.acknowledged[*other]) >= state.position(batch);
+        let stored = (0..NODES).filter(has_stored).map(|other| 1 << other).sum();
+        self.ask(state, node, leader, Question::Commits(stored))
     }
 
     /// Whether this leader has committed a batch of its own.
-    pub(super) fn has_committed(&self, state: &State, leader: &Leader) -> bool {
-        leader.elected && self.is_committed(state, leader, numbered(leader.term, 1))
+    pub(super) fn has_committed(&self, state: &State, node: usize) -> bool {
+        let leader = &state.leaders[node];
+        leader.elected && self.is_committed(state, node, numbered(leader.term, 1))
     }
 
     /// A leader creates a batch and applies it to its own replica first.
@@ -161,12 +145,17 @@ impl World {
             if waiting.leader == 0 {
                 continue;
             }
-            let leader = state.leaders[usize::from(waiting.leader) - 1];
-            let committed = self.is_committed(state, &leader, waiting.until)
+            let node = usize::from(waiting.leader) - 1;
+            let committed = self.is_committed(state, node, waiting.until)
                 || waiting.reads && self.flaw == Flaw::ReadsUncommitted;
             let confirmed = !waiting.reads
                 || self.flaw == Flaw::ReadsUnconfirmed
-                || self.suffices(&leader, waiting.confirmed);
+                || self.ask(
+                    state,
+                    node,
+                    &state.leaders[node],
+                    Question::Confirms(waiting.confirmed),
+                );
             if committed && confirmed {
                 (state.waiting[op], state.sent[op]) = Default::default();
                 self.finish(state, op, waiting.found);
@@ -200,9 +189,12 @@ impl World {
             .filter(|waiting| usize::from(waiting.leader) == node + 1);
         reach |= asked.fold(0, |set, waiting| set | waiting.confirmed);
         let acknowledged = (0..NODES).filter(|other| leader.acknowledged[*other] != 0);
-        self.suffices(
-            &leader,
-            reach | acknowledged.map(|other| 1 << other).sum::<Set>(),
-        )
+        reach |= acknowledged.map(|other| 1 << other).sum::<Set>();
+        // A lease ends sooner or later.
+        let unleased = Leader {
+            awaits_holder: false,
+            ..leader
+        };
+        self.ask(state, node, &unleased, Question::Commits(reach))
     }
 }

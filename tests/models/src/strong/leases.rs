@@ -123,7 +123,7 @@ impl World {
                 .between(0, last)
                 .take_while(|batch| state.batch(*batch).term == leader.term);
             let committed =
-                own.filter(|batch| leader.elected && self.is_committed(state, &leader, *batch));
+                own.filter(|batch| leader.elected && self.is_committed(state, node, *batch));
             if let Some(batch) = committed.max() {
                 state.leaders[node].committed = batch;
                 if state.position(batch) > state.position(state.announced) {

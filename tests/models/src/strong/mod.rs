@@ -1,7 +1,8 @@
 //! Model check of strong buckets: two keys of one shard, whose leader orders all changes. Any owner
 //! may start an election at any time. Messages are late, duplicated or lost, disks fail, machines
 //! lose power, and the owners change. All answers must be linearizable. Planted flaws prove that
-//! the check can fail. The model follows the rules of `ringkeep-strong`, without clocks and expiry.
+//! the check can fail. `shipped` lets the code of `ringkeep-strong` decide on votes, commits and
+//! confirmations. The model has its own logs, records and disks, and no clocks.
 
 mod history;
 mod leaders;
@@ -10,6 +11,7 @@ mod moves;
 mod reduction;
 mod replicas;
 mod senders;
+mod shipped;
 mod state;
 mod tests;
 mod world;
@@ -275,11 +277,8 @@ impl Model for World {
         }
         self.answer(&mut state);
         if state.committed == 0 && self.stages.iter().any(|stage| stage.learning) {
-            let leader = state
-                .leaders
-                .iter()
-                .find(|leader| self.has_committed(&state, leader));
-            state.committed = leader.map_or(0, |leader| state::numbered(leader.term, 1));
+            let leader = (0..state::NODES).find(|node| self.has_committed(&state, *node));
+            state.committed = leader.map_or(0, |node| state::numbered(state.leaders[node].term, 1));
         }
         self.tidy(&mut state);
         self.represent(&mut state);
@@ -301,8 +300,9 @@ impl Model for World {
             ),
             Property::sometimes("the last owners commit", |world: &Self, state: &State| {
                 let is_last = |stage: u8| usize::from(stage) + 1 == world.stages.len();
-                let mut leaders = state.leaders.iter();
-                leaders.any(|leader| is_last(leader.stage) && world.has_committed(state, leader))
+                (0..state::NODES).any(|node| {
+                    is_last(state.leaders[node].stage) && world.has_committed(state, node)
+                })
             }),
         ]
     }

@@ -1,7 +1,8 @@
 //! Actions that change the owners of the shard.
 
 use super::Flaw;
-use super::state::{Leader, Replica, ReplicaState, Set, State, count, has};
+use super::state::NODES;
+use super::state::{Replica, ReplicaState, Set, State, count, has};
 use super::world::World;
 
 impl World {
@@ -9,14 +10,15 @@ impl World {
     /// both sets of owners, or a majority knows of the move and never had a batch.
     pub(super) fn agree(&self, state: &mut State) {
         let stage = self.stage(state.stage);
-        let agrees = |leader: &Leader| {
+        let agrees = |node: usize| {
+            let leader = &state.leaders[node];
             let learns = self.stage(leader.stage).learning && self.flaw == Flaw::LearnersTakeOver;
             let present =
                 leader.term >> 4 == stage.epoch || learns || self.flaw == Flaw::OldLeadersAgree;
-            present && self.has_committed(state, leader)
+            present && self.has_committed(state, node)
         };
         let unused = count(state.unused) >= stage.votes_needed(self.flaw);
-        if stage.next != 0 && (unused || state.leaders.iter().any(agrees)) {
+        if stage.next != 0 && (unused || (0..NODES).any(agrees)) {
             (state.agreed, state.unused) = (true, 0);
         }
     }

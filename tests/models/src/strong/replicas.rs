@@ -1,8 +1,10 @@
 //! Actions of replicas: promise, vote, follow a leader, catch up in pages, and lose data.
 
 use super::Flaw;
+use super::shipped;
 use super::state::{Batch, Data, NODES, Replica, ReplicaState, State, Term, has, numbered_node};
 use super::world::World;
+use ringkeep_base::ids::Epoch;
 
 impl World {
     /// A replica receives a message of this term. It promises to follow the term, unless it has
@@ -16,11 +18,10 @@ impl World {
         if is_removed && self.flaw != Flaw::FollowsRemoved {
             return false;
         }
-        let replica = &mut state.replicas[node];
-        if term < replica.promised {
+        if !state.standing(node).accepts(shipped::term(term)) {
             return self.flaw == Flaw::FollowsOldLeaders;
         }
-        replica.promised = term;
+        state.replicas[node].promised = term;
         if state.leaders[node].term < term {
             state.depose(node);
         }
@@ -32,26 +33,22 @@ impl World {
     pub(super) fn vote(&self, state: &mut State, candidate: usize, voter: usize) {
         let leader = state.leaders[candidate];
         let own = state.replicas[candidate].data;
-        let Replica {
-            promised,
-            data,
-            knows,
-            ..
-        } = state.replicas[voter];
+        let Replica { data, knows, .. } = state.replicas[voter];
         let removed = has(self.stage(knows).removed, candidate);
         let forgets = data.partial.is_some() && self.flaw == Flaw::PartialReplicasForget;
-        let behind = state.position(own.last) < state.position(data.last) && !forgets;
+        let mut standing = state.standing(voter);
+        if forgets || self.flaw == Flaw::AnyoneLeads {
+            standing.position = shipped::position((0, 0));
+        }
         // A candidate uses the latest topology that it knows.
         let outdated = candidate == voter && leader.stage < knows;
         let admits_damaged = self.flaw == Flaw::DamagedReplicasVote
             && candidate != voter
             && self.stage(leader.stage).removed != 0;
-        if promised >= leader.term
+        if !standing.grants(&state.ballot(candidate), Epoch::default(), admits_damaged)
             || outdated
             || own.partial.is_some() && self.flaw != Flaw::PartialReplicasLead
-            || data.replica_state == ReplicaState::Incomplete && !admits_damaged
             || removed && self.flaw != Flaw::FollowsRemoved
-            || behind && self.flaw != Flaw::AnyoneLeads
         {
             return;
         }
@@ -131,8 +128,8 @@ impl World {
             !self.waits_for_disk(state) || disk == data || self.flaw == Flaw::AcknowledgesUnsynced;
         let term = state.leaders[leader].term;
         let own = state.replicas[leader].data.last;
-        let is_whole = data.replica_state == ReplicaState::Whole && data.partial.is_none();
-        if !is_whole || !stored || !self.promise(state, node, term) {
+
+        if !state.standing(node).counts() || !stored || !self.promise(state, node, term) {
             return;
         }
         if state.common(own, data.last) != data.last {
@@ -147,14 +144,16 @@ impl World {
     /// A follower confirms the reads that wait at its leader. It looks at neither its log nor its disk.
     pub(super) fn confirm(&self, state: &mut State, leader: usize, node: usize) {
         let Replica {
-            data,
-            promised,
-            knows,
-            ..
+            promised, knows, ..
         } = state.replicas[node];
-        let is_whole = data.replica_state == ReplicaState::Whole && data.partial.is_none();
-        let follows = promised == state.leaders[leader].term || self.flaw == Flaw::ConfirmsAnyTerm;
-        if is_whole && follows && !has(self.stage(knows).removed, leader) {
+        let term = if self.flaw == Flaw::ConfirmsAnyTerm {
+            promised
+        } else {
+            state.leaders[leader].term
+        };
+        if state.standing(node).confirms(shipped::term(term))
+            && !has(self.stage(knows).removed, leader)
+        {
             state.confirm_reads(leader, node);
         }
     }

@@ -2,7 +2,9 @@
 
 use super::Flaw;
 use super::history::Op;
-use super::state::{Replica, ReplicaState, Sent, State, Waiting, numbered_node};
+use super::shipped::{self, Question};
+use super::state::Set;
+use super::state::{Replica, Sent, State, Waiting, numbered_node};
 use super::world::World;
 
 impl World {
@@ -19,18 +21,24 @@ impl World {
         }
     }
 
-    /// The leader has executed such a request. If the sender followed this term, it has confirmed this request.
+    /// The leader has executed such a request. If it trusts the sender, this request needs no other confirmation.
     pub(super) fn count_sender(&self, state: &mut State, leader: usize, op: usize) {
         let Sent { sender, term, .. } = state.sent[op];
         state.sent[op].is_executed = true;
-        if term != state.leaders[leader].term && self.flaw != Flaw::SenderOfAnyTerm {
+        let follows = term == state.leaders[leader].term || self.flaw == Flaw::SenderOfAnyTerm;
+        if !self.ask(
+            state,
+            leader,
+            &state.leaders[leader],
+            Question::TrustsSender { sender, follows },
+        ) {
             state.sent[op] = Sent::default();
             return;
         }
         for (other, waiting) in state.waiting.iter_mut().enumerate() {
             let is_confirmed = other == op || self.flaw == Flaw::SenderConfirmsOthers;
             if waiting.reads && waiting.leader == numbered_node(leader) && is_confirmed {
-                waiting.confirmed |= 1 << (sender - 1);
+                waiting.confirmed = Set::MAX;
             }
         }
         if self.ops[op] == Op::Read {
@@ -48,15 +56,18 @@ impl World {
         else {
             return;
         };
-        let leader = state.leaders[node];
+        let mut leader = state.leaders[node];
+        leader.awaits_holder &= self.flaw != Flaw::AnswersEarlyDespiteLease;
         let is_stored =
             leader.acknowledged[node] >= waiting.until || self.flaw == Flaw::AnswersEarlyUnsynced;
-        let has_holder =
-            leader.awaits_holder && ![sent.sender, waiting.leader].contains(&state.lease.holder);
-        if is_stored
-            && !waiting.reads
-            && self.suffices(&leader, 1 << node | 1 << (sent.sender - 1))
-            && (!has_holder || self.flaw == Flaw::AnswersEarlyDespiteLease)
+        let sender = sent.sender;
+        if !waiting.reads
+            && self.ask(
+                state,
+                node,
+                &leader,
+                Question::AnswersEarly { sender, is_stored },
+            )
         {
             state.sent[op] = Sent {
                 until: waiting.until,
@@ -76,19 +87,16 @@ impl World {
             found,
             ..
         } = state.sent[op];
-        let Replica {
-            promised,
-            data,
-            disk,
-            ..
-        } = state.replicas[usize::from(sender) - 1];
-        let has_batch = state.position(data.last) >= (term, until)
-            && data.replica_state == ReplicaState::Whole
-            && data.partial.is_none()
-            && (!self.waits_for_disk(state) || disk == data);
-        if (has_batch || self.flaw == Flaw::SenderLacksBatch)
-            && (promised == term || self.flaw == Flaw::SenderIgnoresLaterTerms)
-        {
+        let node = usize::from(sender) - 1;
+        let Replica { data, disk, .. } = state.replicas[node];
+        let batch = shipped::position((term, until));
+        let mut standing = state.standing(node);
+        match self.flaw {
+            Flaw::SenderLacksBatch => standing.position = batch,
+            Flaw::SenderIgnoresLaterTerms => standing.current_term = batch.term,
+            _ => {}
+        }
+        if standing.completes(batch) && (!self.waits_for_disk(state) || disk == data) {
             state.sent[op] = Sent::default();
             self.finish(state, op, found);
             state.has_shortcut = true;

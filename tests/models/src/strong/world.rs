@@ -3,7 +3,7 @@
 use super::history::{Op, Progress};
 use super::state::{NODES, ReplicaState, Set, State, count, has};
 use super::{Action, Attempt, Flaw};
-use ringkeep_ring::majority;
+use ringkeep_strong::consensus::votes_needed;
 
 /// The owners of the shard in one topology.
 #[derive(Clone, Copy, Debug)]
@@ -35,13 +35,7 @@ impl Stage {
     pub(crate) fn votes_needed(&self, flaw: Flaw) -> usize {
         let all = count(self.present);
         let rest = count(self.remaining());
-        let complete = if flaw == Flaw::RestElects {
-            0
-        } else {
-            all - majority(all) + 1
-        };
-        let votes = if rest == 2 { 1 } else { majority(rest) };
-        votes.max(complete)
+        votes_needed(if flaw == Flaw::RestElects { rest } else { all }, rest)
     }
 }
 

@@ -126,7 +126,7 @@ impl Listener for Slot {
         let bytes = 2 * ITEM_BYTES + channel.len() + value.len();
         let mut fits = charge.try_set(bytes);
         self.queue.fill(|queue| {
-            // One slow connection must leave room for the others of its quota.
+            // One slow connection must leave room for the others.
             fits &= queue.bytes + bytes <= self.quota.bytes_max() / 4;
             if fits {
                 // A slice would keep its whole page in memory.

@@ -654,7 +654,10 @@ async fn read(
             caller: Caller::Thread,
             stale: false,
         };
-        let replies = bucket.run_each(resolved, &calls, many).await.into_iter();
+        let replies = bucket
+            .run_each(resolved, &calls.into(), many)
+            .await
+            .into_iter();
         return replies
             .map(|replied| Ok(replied?.0.into_found().and_then(strong_value)))
             .collect();
