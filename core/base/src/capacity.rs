@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
+
 use crate::{Error, ErrorKind, Result};
 
 /// The memory of the structures around one key or argument.
@@ -48,6 +50,23 @@ impl Capacity {
         };
         share.set(bytes)?;
         Ok(share)
+    }
+
+    /// Counts these bytes until their last slice is dropped, even beyond the limit.
+    #[must_use]
+    pub fn attach(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        let mut share = Share {
+            capacity: Arc::clone(self),
+            bytes: 0,
+        };
+        share.force(bytes.len());
+        guarded(bytes, share)
+    }
+
+    /// Whether no byte is free.
+    #[must_use]
+    pub fn is_used_up(&self) -> bool {
+        self.held() >= self.bytes_max
     }
 
     /// The bytes of all shares.
@@ -101,4 +120,23 @@ impl Drop for Share {
     fn drop(&mut self) {
         self.force(0);
     }
+}
+
+/// Keeps a guard until the last slice of these bytes is dropped.
+pub(crate) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<G> {
+        bytes: Bytes,
+        _guard: G,
+    }
+
+    impl<G> AsRef<[u8]> for Guarded<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+
+    Bytes::from_owner(Guarded {
+        bytes,
+        _guard: guard,
+    })
 }

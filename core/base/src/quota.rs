@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use crate::capacity::{Capacity, Share};
+use crate::capacity::{Capacity, Share, guarded};
 use crate::{Env, Error, ErrorKind, Result, Settings};
 
 pub use room::{Expected, Room};
@@ -346,10 +346,7 @@ impl Charge {
     #[must_use]
     pub fn attach(mut self, size: usize, bytes: Bytes) -> Bytes {
         self.force(size);
-        Bytes::from_owner(Charged {
-            bytes,
-            _charge: self,
-        })
+        guarded(bytes, self)
     }
 }
 
@@ -359,16 +356,5 @@ impl Drop for Charge {
         if self.purpose == Purpose::Request {
             self.quota.requests.fetch_sub(1, Relaxed);
         }
-    }
-}
-
-struct Charged {
-    bytes: Bytes,
-    _charge: Charge,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }

@@ -187,6 +187,18 @@ impl Call {
         self.command == Command::Poll
     }
 
+    /// Whether the command may take long at the leader: a poll, a page of a snapshot, or a script.
+    #[must_use]
+    pub fn may_take_long(&self) -> bool {
+        match self.command {
+            Command::Poll | Command::Snapshot => true,
+            Command::ExtensionRead | Command::ExtensionWrite => {
+                self.argument(2).starts_with(b"eval")
+            }
+            _ => false,
+        }
+    }
+
     /// The size of the arguments in bytes.
     #[must_use]
     pub fn byte_len(&self) -> usize {

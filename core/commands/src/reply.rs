@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use ringkeep_base::buffer;
 use ringkeep_base::error::Detail;
 use smallvec::SmallVec;
 
@@ -150,6 +151,15 @@ impl From<ValueError> for Stop {
 }
 
 impl Reply {
+    /// Copies its values. As slices, they would keep larger records in memory.
+    pub fn detach(&mut self) {
+        self.for_each_mut(&mut |part| {
+            if let Self::Bulk(value) | Self::Value(FoundValue { value, .. }) = part {
+                *value = buffer::copy(value);
+            }
+        });
+    }
+
     /// Creates an error with the code `ERR`.
     #[must_use]
     pub fn error(what: impl AsRef<str>) -> Self {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, ScanPage, dropped};
 use super::key::Bounds;
 use super::memory_map::{Map, PendingWrite};
+use crate::SmallPage;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
@@ -417,6 +418,23 @@ impl Engine for MemoryEngine {
         }
         state.bytes_read += bytes as u64;
         Ok(page)
+    }
+
+    fn scan_small(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        items_max: usize,
+        bytes_max: usize,
+    ) -> Result<SmallPage> {
+        // No item is a slice of a block, so none needs a copy.
+        let ScanPage { items, more } = self.scan(from, to, items_max, bytes_max)?;
+        let small =
+            |(key, value): (Bytes, Bytes)| (key, (value.len() <= bytes_max).then_some(value));
+        Ok(SmallPage {
+            items: items.into_iter().map(small).collect(),
+            more,
+        })
     }
 
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {

@@ -89,7 +89,7 @@ fn a_killed_process_forgets_nothing_and_cannot_write_any_more() {
 
 #[test]
 fn a_small_value_does_not_keep_a_large_network_buffer() {
-    let engine = open(&MemoryDisk::new());
+    let engine = open(&MemoryDisk::faithful());
     let buffer = Bytes::from(vec![b'v'; 1 << 20]);
     let mut batch = Batch::new();
     batch.put(Bytes::from_static(b"a"), buffer.slice(..1));

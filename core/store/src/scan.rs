@@ -145,6 +145,19 @@ impl Scan {
         }
     }
 
+    /// See [`Bucket::limit_replies`]. A page that exceeds the limit can be fetched again. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    pub fn limit_replies(&mut self, bytes: u32) {
+        self.bucket.limit_replies(bytes);
+    }
+
+    /// Whether items may follow the buffered ones. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_further_pages(&self) -> bool {
+        !self.done && self.left() > 0
+    }
+
     /// Returns the next item if it is already buffered. Does not wait.
     pub fn buffered(&mut self) -> Option<ScanItem> {
         let limit = self.options.limit.unwrap_or(u64::MAX);
@@ -152,7 +165,11 @@ impl Scan {
             return None;
         }
         let page = self.page.as_mut()?;
-        let item = page.items.next(&page.resolved)?;
+        let Some(item) = page.items.next(&page.resolved) else {
+            // The empty list still has its memory.
+            page.items = Items::Strong(IntoIter::default());
+            return None;
+        };
         self.given += 1;
         Some(item)
     }
@@ -168,7 +185,7 @@ impl Scan {
             if let Some(item) = self.buffered() {
                 return Ok(Some(item));
             }
-            if self.done || self.given >= self.options.limit.unwrap_or(u64::MAX) {
+            if !self.has_further_pages() {
                 return Ok(None);
             }
             let fetched = match deadline {
@@ -295,9 +312,9 @@ impl Scan {
     }
 
     /// Buffers a page, and moves the position to its end. May start to fetch the next page.
-    fn take(&mut self, page: Page) {
+    fn take(&mut self, mut page: Page) {
         if page.more {
-            self.after = page.last.clone();
+            self.after = Bytes::copy_from_slice(&std::mem::take(&mut page.last));
             self.inclusive = false;
         } else {
             self.done = true;

@@ -70,11 +70,15 @@ impl WriteSet {
         Ok(())
     }
 
-    fn check_size(&self, bytes_max: usize) -> Result<()> {
+    pub(crate) fn byte_len(&self) -> usize {
         let size = |(key, record): &(Bytes, Option<Record>)| {
             RECORD_BYTES + key.len() + record.as_ref().map_or(0, |record| record.value.len())
         };
-        let bytes = self.0.iter().map(size).sum::<usize>();
+        self.0.iter().map(size).sum()
+    }
+
+    fn check_size(&self, bytes_max: usize) -> Result<()> {
+        let bytes = self.byte_len();
         if self.0.len() > 1 && bytes > bytes_max {
             return Err(Error::invalid(format!(
                 "the transaction writes {bytes} bytes, more than {bytes_max}: split it"
@@ -112,6 +116,8 @@ struct ShardView<'a> {
     /// Bytes of values that were read or written.
     worked: usize,
     work_max: usize,
+    /// Bytes of the values that commands have got.
+    fetched: usize,
     /// The memory of the running command.
     held: usize,
     held_max: usize,
@@ -134,7 +140,8 @@ pub(crate) fn execute_at<'a>(
 ) -> Result<(Outcome, WriteSet)> {
     let writes = WriteSet::default();
     let expired = WriteSet::default();
-    let work_max = if rules.colocated {
+    let is_first_try = rules.colocated && room.is_limited && !calls.iter().any(Call::writes);
+    let work_max = if rules.colocated && !is_first_try {
         COLOCATED_WORK_BYTES_MAX
     } else {
         WORK_BYTES_MAX
@@ -148,11 +155,17 @@ pub(crate) fn execute_at<'a>(
         expired,
         worked: 0,
         work_max,
+        fetched: 0,
         held: 0,
         held_max: room.command_bytes,
     };
     let outcome = commands::execute(calls, &mut view, |reply| room.reserve(reply));
     room.worked += view.worked;
+    if is_first_try && view.worked > work_max {
+        // The commands of a pipeline then run by themselves, and others wait for the largest room.
+        room.reply_bytes = 0;
+        return Err(commands::replies_too_large());
+    }
     if let Ok(Outcome::Refused { found: None, .. }) = outcome {
         // A cache deletes with `if_present` to learn whether there was a value.
         for call in calls
@@ -194,6 +207,8 @@ pub(crate) struct Allowance {
     pub(crate) reply_bytes: usize,
     /// The memory of each command.
     pub(crate) command_bytes: usize,
+    /// Whether their sender has limited the replies, and repeats a transaction that exceeds that.
+    pub(crate) is_limited: bool,
     /// The bytes that the earlier ones have read and written.
     pub(crate) worked: usize,
 }
@@ -204,6 +219,7 @@ impl Allowance {
         Self {
             reply_bytes,
             command_bytes: usize::MAX,
+            is_limited: false,
             worked: 0,
         }
     }
@@ -232,6 +248,7 @@ impl ShardView<'_> {
         let lookup_bytes = if is_stored { LOOKUP_BYTES } else { 0 };
         let value_bytes = record.as_ref().map_or(0, |record| record.value.len());
         self.work(lookup_bytes + value_bytes)?;
+        self.fetched += value_bytes;
         match record {
             Some(record) if is_stored => self.unexpired(key, record),
             record => Ok(record),
@@ -330,6 +347,7 @@ impl View for ShardView<'_> {
             let mut page = BTreeMap::new();
             for (key, record) in stored {
                 self.work(RECORD_BYTES + key.len() + record.value.len())?;
+                self.fetched += record.value.len();
                 page.insert(key.clone(), self.unexpired(&key, record)?);
             }
             let (Ok(first) | Err(first)) = self.writes.find(&from);
@@ -383,7 +401,12 @@ impl View for ShardView<'_> {
             extension, rules, ..
         } = self.leader.as_ref().ok_or_else(needs_leader)?;
         self.held = 0;
-        extension.run(self, call, rules)
+        let before = self.fetched;
+        let mut reply = extension.run(self, call, rules)?;
+        if self.fetched - before > 2 * reply.byte_len() {
+            reply.detach();
+        }
+        Ok(reply)
     }
 
     fn hold(&mut self, bytes: usize) -> Result<usize> {

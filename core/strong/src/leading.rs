@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep_base::Error;
+use ringkeep_base::capacity::Share;
 use ringkeep_wire::strong::Records;
 use smallvec::SmallVec;
 
@@ -65,6 +66,8 @@ pub struct Leading {
     learners: Option<Nodes>,
     /// The records of the batches that are not committed. With them, an update can end after any of these batches.
     uncommitted: VecDeque<(Time, Records)>,
+    /// The memory of some of these records.
+    shares: Vec<(Time, Share)>,
     milestones: Milestones,
     /// When a follower that commits depend on has last stored a page.
     pub(crate) advanced: Option<tokio::time::Instant>,
@@ -256,6 +259,7 @@ impl Leading {
             sets,
             learners,
             uncommitted: VecDeque::new(),
+            shares: Vec::new(),
             milestones: Milestones {
                 previous: Time(0),
                 latest: Time(0),
@@ -283,7 +287,7 @@ impl Leading {
             Message::Read(sender) => self.begin_read(sender),
             Message::Heard(sender) => self.hear(sender),
             Message::Followed(node, position, read_index) => {
-                self.followed(node, position, read_index)
+                self.followed(node, position, read_index);
             }
             Message::Confirmed(node, read_index) => self.confirm(node, read_index),
         }
@@ -400,6 +404,11 @@ impl Leading {
             }
             self.uncommitted.push_back((version, records));
         }
+    }
+
+    /// Keeps the memory of a batch that still needs a follower.
+    pub(crate) fn hold_until_commit(&mut self, version: Time, memory: Share) {
+        self.shares.push((version, memory));
     }
 
     /// The records of a batch that is not committed yet.
@@ -723,6 +732,7 @@ impl Leading {
         }
         let confirmed = self.confirmed;
         self.committed = committed;
+        self.shares.retain(|(version, _)| *version > committed);
         while self
             .uncommitted
             .front()

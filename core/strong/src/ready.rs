@@ -132,7 +132,7 @@ impl Peer {
                     .filter(|leading| leading.term == read.term)
                 {
                     Some(leading) if follows => {
-                        leading.step(Message::Confirmed(node, read.read_index))
+                        leading.step(Message::Confirmed(node, read.read_index));
                     }
                     Some(leading) => replicator.notify(&read.shard, leading),
                     None => {}

@@ -58,7 +58,6 @@ impl Record {
         1 + 8 * numbers + self.value.len()
     }
 
-    #[cfg(test)]
     pub(crate) fn encode(&self) -> Bytes {
         Self::encode_all(std::iter::once(self))
     }

@@ -44,6 +44,8 @@ pub struct LocalReplicas {
     pub caches: Caches,
     /// The memory for the waiters of all shards.
     pub(crate) waiters: Arc<Capacity>,
+    /// The memory for uncommitted records, as far as they are larger than their requests.
+    pub(crate) rewritten: Arc<Capacity>,
     /// The memory for the backlogs of all replicas.
     backlog_bytes: usize,
     /// The memory for the unarchived keys of all replicas.
@@ -86,6 +88,7 @@ impl LocalReplicas {
         let deps = Arc::new(deps);
         let replicas = Self {
             caches: Caches::new(&deps, size(memory.recency)),
+            rewritten: Capacity::new("changes of large values", memory.rewritten),
             waiters: Capacity::new("waiters", memory.waiters),
             backlog_bytes: size(memory.backlogs),
             list_memory: ListMemory::new(size(memory.unarchived)),

@@ -33,6 +33,9 @@ use ringkeep_wire::strong::{Ballot, BatchInfo, Section, Update, Updated, Vote};
 mod catching_up;
 mod following;
 
+/// The records of a batch share a buffer if their values have at most this size.
+const SHARED_RECORD_BYTES_MAX: usize = 16 << 10;
+
 /// A replica of one shard.
 #[derive(Debug)]
 pub(crate) struct Shard {
@@ -390,13 +393,23 @@ impl State {
         if changes.len() > 1 {
             batch.reserve(changes.len() + 1);
         }
-        let mut encoded =
-            Record::encode_all(changes.iter().filter_map(|(_, record)| record.as_ref()));
+        // The engine may keep a large record, and with it its buffer.
+        let is_small = |record: &&Record| record.value.len() <= SHARED_RECORD_BYTES_MAX;
+        let mut encoded = Record::encode_all(
+            changes
+                .iter()
+                .filter_map(|(_, record)| record.as_ref())
+                .filter(is_small),
+        );
         for (key, record) in changes {
             frees &= ringkeep_commands::frees_space(key, record.is_none());
-            let record = record
-                .as_ref()
-                .map(|record| encoded.split_to(record.encoded_len()));
+            let record = record.as_ref().map(|record| {
+                if is_small(&record) {
+                    encoded.split_to(record.encoded_len())
+                } else {
+                    record.encode()
+                }
+            });
             if has_followers {
                 records.push((key.clone(), record.clone()));
             }

@@ -46,6 +46,8 @@ const SILENCE: Duration = Duration::from_millis(1_500);
 
 /// Number of requests that a connection handles before it yields to other tasks.
 const REQUESTS_PER_TURN: usize = 32;
+/// The same in time, for requests on large values.
+const TURN: Duration = Duration::from_millis(5);
 /// Pauses in reading from a client that overloads the node.
 /// Requests that arrive meanwhile are refused together, which is much cheaper.
 const READ_BACKOFF: Backoff = Backoff::from_ms(4, 64);
@@ -79,10 +81,6 @@ pub struct Connection {
 }
 
 /// The result of reading one frame.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "it is never stored, and a box would cost an allocation"
-)]
 enum Taken {
     /// A request that the handler has to answer, with its id and its charge.
     Request(u64, Request, Option<Admitted>),
@@ -357,6 +355,7 @@ impl Connection {
                 () = &mut closing => return,
             };
             let mut taken = 0;
+            let mut turn_began = None;
             let mut refused = false;
 
             self.sender.cork();
@@ -368,6 +367,7 @@ impl Connection {
                 match self.take_frame(frame, &mut arrivals, &mut rights) {
                     Ok(Taken::Done) => taken += 1,
                     Ok(Taken::Request(id, request, admitted)) => {
+                        turn_began.get_or_insert(arrivals.latest);
                         taken += 1;
                         if let Some(answer) = self.answer(id, request, admitted) {
                             self.await_answer(answer, answers).await;
@@ -377,7 +377,10 @@ impl Connection {
                     Ok(Taken::Refused) => refused = true,
                     Err(error) => return self.end(Some(error)),
                 }
-                if taken == REQUESTS_PER_TURN {
+                if taken == REQUESTS_PER_TURN
+                    || turn_began.is_some_and(|began| arrivals.latest > began + TURN)
+                {
+                    turn_began = None;
                     taken = 0;
                     self.sender.uncork();
                     self.answer_during(answers, tokio::task::yield_now()).await;

@@ -46,11 +46,14 @@ pub(super) struct Arrivals {
     measuring_since: Duration,
     /// The smallest offset of the current measurement so far.
     next_ahead: u64,
+    /// The age of the connection at the last request.
+    pub(super) latest: Duration,
 }
 
 impl Arrivals {
     /// Returns how much longer this request took than the fastest recent one. `now` is the connection's age.
     pub(super) fn late(&mut self, id: u64, now: Duration) -> Duration {
+        self.latest = now;
         let ahead = millis(now).wrapping_sub(id >> ID_BITS) & MASK;
         // The offset to compare with. After `OFFSET_TTL`, the smallest one of the last measurement replaces it.
         let known = match self.ahead {

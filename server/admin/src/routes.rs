@@ -270,7 +270,10 @@ async fn carry_out(
         return act(&shared.node, route.endpoint, &body).await;
     }
     let query = query()?;
-    if !matches!(route.endpoint, Endpoint::Ring | Endpoint::Queues) {
+    if !matches!(
+        route.endpoint,
+        Endpoint::Ring | Endpoint::Queues | Endpoint::Siblings
+    ) {
         return Ok(show(shared, route.endpoint, &query).await?);
     }
     // These views ask every shard.
@@ -278,13 +281,14 @@ async fn carry_out(
     let partitions = store
         .topology()
         .map_or(0, |topology| topology.partitions as usize);
-    let _room = charge
+    let wait_max = store.driver().settings().timeout();
+    let mut room = charge
         .quota()
-        .first_room(
-            Expected::Pages { partitions },
-            store.driver().settings().timeout(),
-        )
+        .first_room(Expected::Pages { partitions }, wait_max)
         .await?;
+    while matches!(route.endpoint, Endpoint::Siblings) && !room.is_largest() {
+        room = room.grow(wait_max).await?;
+    }
     Ok(show(shared, route.endpoint, &query).await?)
 }
 

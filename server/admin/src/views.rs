@@ -180,6 +180,8 @@ pub(super) async fn siblings(
         ..Default::default()
     };
     let mut scan = node.bucket(bucket).scan(options);
+    // This keeps the pages small.
+    scan.limit_replies(u32::MAX);
     let mut looked_at = 0;
     let mut last = Bytes::new();
     let mut keys = Vec::new();

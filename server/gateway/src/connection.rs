@@ -35,6 +35,8 @@ use super::{blocking, keys, scripts};
 /// Number of commands after which other clients get a turn. Smaller than the budget of a Tokio task, after which
 /// operations of the store would do the same one by one.
 const COMMANDS_PER_TURN: u32 = 100;
+/// The same in time, for commands on large values.
+const TURN: Duration = Duration::from_millis(5);
 /// Minimum read rate of a client in bytes per second while memory is scarce.
 const TAKEN_PER_SECOND_MIN: u64 = 1 << 20;
 /// Interval for checking whether the quota has room again.
@@ -120,6 +122,8 @@ pub(super) struct Connection {
     recent_reply_bytes: usize,
     /// Number of commands since the task has last waited.
     commands_in_turn: u32,
+    /// `None` until a command of this turn has run by itself.
+    turn_end: Option<Deadline>,
     /// Whether the cluster has failed to answer a command of the present pipeline.
     has_seen_outage: bool,
 }
@@ -142,6 +146,7 @@ impl Connection {
             parser: Parser::default(),
             recent_reply_bytes: VALUE_BYTES_MAX,
             commands_in_turn: 0,
+            turn_end: None,
             has_seen_outage: false,
         }
     }
@@ -232,6 +237,9 @@ impl Connection {
         }
         if let Some(request) = last {
             self.run_alone(request).await;
+            if !self.socket.input.bytes.is_empty() {
+                self.check_turn().await;
+            }
             self.count_command().await;
         }
         Ok(())
@@ -261,6 +269,7 @@ impl Connection {
                 self.say(&refusal);
             } else if call.writes() || !self.socket.is_gone {
                 self.start(&keyspace, call, &mut in_flight).await;
+                self.check_turn().await;
             }
             self.count_command().await;
         }
@@ -478,6 +487,19 @@ impl Connection {
         }
     }
 
+    /// Ends a turn that has taken long. Sending also shows whether the client has gone.
+    async fn check_turn(&mut self) {
+        match self.turn_end {
+            None => self.turn_end = Some(self.env.deadline(TURN)),
+            Some(end) if end.passed() => {
+                self.socket.send_now().await;
+                tokio::task::yield_now().await;
+                self.turn_end = Some(self.env.deadline(TURN));
+            }
+            Some(_) => {}
+        }
+    }
+
     /// Lets other tasks run now and then. Local commands never yield, and a client may have sent millions of them.
     async fn count_command(&mut self) {
         self.commands_in_turn += 1;
@@ -529,6 +551,7 @@ impl Connection {
             // A client that has closed its sending side can still receive replies.
             return Err(End::AfterReplies);
         }
+        self.turn_end = None;
         self.commands_in_turn = 0;
         let reads = self.make_space(need);
         // With full output, the connection waits for the client. Otherwise it may wait for the quota.

@@ -11,13 +11,13 @@ use ringkeep_base::quota::Expected;
 use ringkeep_commands::Calls;
 use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
-use tokio::task::coop::consume_budget;
 
 use super::command::{Running, argument, call_of};
 use super::eventual;
 use super::keyspace::{Keyspace, Rules};
 use super::reply::Reply;
 use super::request::Request;
+use super::scan::Walk;
 use super::session::Session;
 
 /// The most keys of a command that are handed to the bucket at once. It bounds the memory of their calls.
@@ -162,7 +162,11 @@ async fn run(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<Reply> {
             .unwrap_or(Reply::Null)),
         Rules { ttl_ms, .. } => {
             let call = &*call;
-            let run = |limited| async move { eventual::run(&limited, call, ttl_ms).await };
+            let run = |limited| async move {
+                let mut reply = eventual::run(&limited, call, ttl_ms).await?;
+                reply.detach();
+                Ok(reply)
+            };
             Box::pin(bucket.reply_in_room(Expected::Replies(1), run)).await
         }
     }
@@ -176,6 +180,8 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
     let mut bytes = 0;
     let mut count = 0;
     let mut changed = false;
+    // One command can name the largest value a hundred thousand times.
+    let deadline = bucket.env().deadline(bucket.settings().timeout());
     loop {
         let mut calls: Vec<_> = remaining.by_ref().take(CHUNK_KEYS).collect();
         if calls.is_empty() {
@@ -209,6 +215,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             .into_iter()
             .map(|done| done.map(|done| done.map(|(reply, _)| reply)))
             .collect();
+        let has_singles = done.iter().any(Option::is_none);
         changed |= done.iter().flatten().any(has_effect);
         // The values of an `MGET` have one room together.
         let share = bucket
@@ -221,7 +228,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 None => run(share, Cow::Owned(call)).await,
             }
         };
-        let mut replies = stream::iter(calls.to_vec().into_iter().zip(done))
+        let mut replies = stream::iter(calls.iter().cloned().into_iter().zip(done))
             .map(finish)
             .buffered(concurrency as usize);
         let mut failure = None;
@@ -240,6 +247,12 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 // Writes that have begun run to their end, so that the error tells the truth.
                 Err(error) if call.command == Command::MSet => failure = failure.or(Some(error)),
                 Err(error) => return Err(error.maybe_applied_if(changed && call.writes())),
+            }
+            if !call.writes() && has_singles && deadline.passed() {
+                return Err(Error::new(
+                    ErrorKind::Timeout,
+                    "the deadline passed: name fewer keys",
+                ));
             }
             if bucket
                 .reply_limit()
@@ -276,18 +289,13 @@ pub(super) fn dbsize(bucket: &Keyspace, _: &Request) -> Running {
     let bucket = bucket.clone();
     Running::work(async move {
         bucket.rules().await?;
-        bucket.in_room(bucket.pages(), count_keys).await
+        let mut scan = Walk::new(&bucket, ScanOptions::default());
+        let mut count = 0;
+        while scan.next().await?.is_some() {
+            count += 1;
+        }
+        Ok(Reply::count(count))
     })
-}
-
-async fn count_keys(bucket: Keyspace) -> Result<Reply> {
-    let mut scan = bucket.scan(ScanOptions::default()).with_collections();
-    let mut count = 0;
-    while scan.next().await?.is_some() {
-        count += 1 + std::iter::from_fn(|| scan.buffered()).count();
-        consume_budget().await;
-    }
-    Ok(Reply::count(count))
 }
 
 /// Deletes all keys of a bucket.

@@ -3,7 +3,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringkeep::{Result, ScanOptions};
+use ringkeep::{Scan, ScanItem};
 use ringkeep_base::capacity::ITEM_BYTES;
+use ringkeep_base::quota::Room;
 use tokio::task::coop::consume_budget;
 
 use super::command::Running;
@@ -22,6 +24,51 @@ const COUNT_MAX: u64 = 10_000;
 
 /// Size of the keys at which a page ends, whatever its count.
 const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// A scan that takes a room for each page, so that other requests get theirs in between.
+pub(super) struct Walk<'a> {
+    keyspace: &'a Keyspace,
+    scan: Scan,
+    room: Option<Room>,
+}
+
+impl<'a> Walk<'a> {
+    pub(super) fn new(keyspace: &'a Keyspace, options: ScanOptions) -> Self {
+        Self {
+            keyspace,
+            scan: keyspace.scan(options).with_collections(),
+            room: None,
+        }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<ScanItem>> {
+        if let Some(item) = self.scan.buffered() {
+            return Ok(Some(item));
+        }
+        self.room = None;
+        if !self.scan.has_further_pages() {
+            return Ok(None);
+        }
+        let wait_max = self.keyspace.settings().timeout();
+        let mut room = self
+            .keyspace
+            .quota
+            .first_room(self.keyspace.pages(), wait_max)
+            .await?;
+        loop {
+            self.scan.limit_replies(room.reply_bytes_max());
+            match self.scan.next().await {
+                Err(error) if error.exceeds_reply() && !room.is_largest() => {
+                    room = room.grow(wait_max).await?;
+                }
+                item => {
+                    self.room = Some(room);
+                    return item;
+                }
+            }
+        }
+    }
+}
 
 struct Wanted {
     pattern: Bytes,
@@ -91,8 +138,7 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
     let keyspace = keyspace.clone();
     Running::work(async move {
         keyspace.rules().await?;
-        let read = |limited| page(limited, &wanted, cursor, start.clone());
-        keyspace.in_room(keyspace.pages(), read).await
+        page(keyspace, &wanted, cursor, start).await
     })
 }
 
@@ -104,7 +150,7 @@ async fn page(keyspace: Keyspace, wanted: &Wanted, cursor: u64, start: Bytes) ->
         limit: Some(wanted.count),
         ..ScanOptions::default()
     };
-    let mut scan = keyspace.scan(options).with_collections();
+    let mut scan = Walk::new(&keyspace, options);
     let mut keys = Vec::new();
     let mut last = Bytes::new();
     let mut seen = 0;
@@ -154,19 +200,19 @@ pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
     }
     Running::work(async move {
         keyspace.rules().await?;
-        let read = |limited| matching_keys(limited, &pattern);
-        keyspace.in_room(keyspace.pages(), read).await
+        matching_keys(keyspace, &pattern).await
     })
 }
 
 async fn matching_keys(keyspace: Keyspace, pattern: &[u8]) -> Result<Reply> {
     let prefix = Bytes::copy_from_slice(glob::prefix(pattern));
-    let mut scan = keyspace
-        .scan(ScanOptions {
+    let mut scan = Walk::new(
+        &keyspace,
+        ScanOptions {
             prefix,
             ..ScanOptions::default()
-        })
-        .with_collections();
+        },
+    );
     let mut keys = Vec::new();
     let mut charge = keyspace.quota.results();
     // Copy each key, because it shares its memory with a whole page of values.

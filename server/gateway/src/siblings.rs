@@ -18,7 +18,11 @@ pub(super) fn read(bucket: &Keyspace, request: &Request) -> Running {
     let key = argument(request, 1);
     Running::work(async move {
         bucket
-            .reply_in_room(Expected::Replies(1), |limited| siblings(limited, &key))
+            .reply_in_room(Expected::Replies(1), |limited| async {
+                let mut reply = siblings(limited, &key).await?;
+                reply.detach();
+                Ok(reply)
+            })
             .await
     })
 }

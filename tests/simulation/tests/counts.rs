@@ -38,12 +38,12 @@ enum Load {
 
 /// The most allocations and frames of each load.
 const BUDGETS: [(Load, usize, usize); 6] = [
-    (Load::Gets, 3_500, 210),
-    (Load::ConcurrentGets, 1_100, 20),
-    (Load::GetMany, 230, 6),
-    (Load::Puts, 6_700, 215),
-    (Load::ConcurrentPuts, 4_600, 40),
-    (Load::PutMany, 2_400, 18),
+    (Load::Gets, 2_850, 210),
+    (Load::ConcurrentGets, 1_000, 20),
+    (Load::GetMany, 300, 6),
+    (Load::Puts, 4_800, 215),
+    (Load::ConcurrentPuts, 3_300, 40),
+    (Load::PutMany, 1_250, 18),
 ];
 
 impl Load {

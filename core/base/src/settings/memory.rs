@@ -35,6 +35,8 @@ pub struct MemoryShares {
     pub waiters: u64,
     /// The elements of collections that one command holds while it runs.
     pub command: u64,
+    /// The large records that small writes have made, until other owners have them.
+    pub rewritten: u64,
     /// The keys with pending hints.
     pub hints: u64,
     /// The outcomes of recent writes.
@@ -100,6 +102,7 @@ impl Settings {
             ports: (6 * sixteenth).max(QUOTA_BYTES_MIN + 4 * MIB),
             connection: (4 * sixteenth).max(QUOTA_BYTES_MIN),
             feeds: (2 * sixteenth).max(20 * MIB),
+            rewritten: sixteenth.max(16 * MIB),
             waiters: sixteenth.max(8 * MIB),
             command: (3 * sixteenth).max(32 * MIB),
             hints: sixteenth.max(MIB),

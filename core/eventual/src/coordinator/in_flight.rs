@@ -2,10 +2,13 @@
 //! stored. A client that sends too much is slowed down, or gets `Overloaded` with nothing applied.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use ringkeep_base::capacity::Capacity;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Coordinator, KeyReplicas};
+use crate::replica::Minted;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
@@ -15,12 +18,18 @@ use ringkeep_peers::WriteRequest;
 /// A request takes one permit, and one more for this many bytes that it sends to each member, or holds until
 /// they answer.
 const PERMIT_BYTES: u64 = 1 << 10;
+/// The charge of a port for a request covers siblings of this size.
+const UNCOUNTED_BYTES: u64 = 8 << 10;
+/// How often a write looks whether records with large siblings have left.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Limits the requests to other members.
 #[derive(Debug)]
 pub struct InFlightLimit {
     free: Arc<Semaphore>,
     permits_max: u32,
+    /// The memory of records, as far as their siblings make them larger than their writes.
+    siblings: Arc<Capacity>,
 }
 
 impl InFlightLimit {
@@ -33,6 +42,7 @@ impl InFlightLimit {
         Self {
             free: Arc::new(Semaphore::new(permits_max as usize)),
             permits_max,
+            siblings: Capacity::new("siblings", settings.memory().rewritten),
         }
     }
 
@@ -57,12 +67,19 @@ impl InFlightLimit {
             .await
         {
             Ok(Ok(taken)) => Ok(taken),
-            Ok(Err(_)) | Err(_) => Err(Error::new(
-                ErrorKind::Overloaded,
-                "too many requests from this node to other members are in flight: try again, with fewer \
-                    at once",
-            )),
+            Ok(Err(_)) | Err(_) => Err(overloaded()),
         }
+    }
+
+    /// Counts the bytes of a new record that the permits of its write do not cover, for as long as it is in memory.
+    pub(super) fn count_siblings(&self, mut minted: Minted, permit: &InFlightPermit) -> Minted {
+        let covered = permit
+            .as_ref()
+            .map_or(0, |permit| permit.num_permits() as u64 * PERMIT_BYTES);
+        if minted.record.len() as u64 > 2 * covered + UNCOUNTED_BYTES && permit.is_some() {
+            minted.record = self.siblings.attach(minted.record);
+        }
+        minted
     }
 
     /// The number of permits that requests hold.
@@ -96,6 +113,8 @@ impl Coordinator {
     ) -> Option<InFlightPermit> {
         if self.is_alone(replicas) {
             Some(None)
+        } else if self.in_flight.siblings.is_used_up() {
+            None
         } else {
             self.in_flight.take_now(sent_bytes(request)).map(Some)
         }
@@ -113,10 +132,17 @@ impl Coordinator {
         if self.is_alone(replicas) {
             return Ok(None);
         }
-        self.in_flight
+        let permit = self
+            .in_flight
             .take(sent_bytes(request), request.deadline)
-            .await
-            .map(Some)
+            .await?;
+        while self.in_flight.siblings.is_used_up() {
+            if request.deadline.passed() {
+                return Err(overloaded());
+            }
+            self.context.env.sleep(POLL_INTERVAL).await;
+        }
+        Ok(Some(permit))
     }
 }
 
@@ -127,6 +153,11 @@ fn sent_bytes(request: &WriteRequest) -> usize {
         Payload::Tombstone => 0,
     };
     request.key.len() + value
+}
+
+fn overloaded() -> Error {
+    let text = "too many requests from this node to other members are in flight: try again, with fewer at once";
+    Error::new(ErrorKind::Overloaded, text)
 }
 
 #[cfg(test)]

@@ -169,8 +169,12 @@ impl Coordinator {
             .context
             .replica
             .mint_all(queued.iter().map(|queued| &queued.write.mint));
-        for (Queued { write, done }, minted) in queued.into_iter().zip(results) {
-            let _caller_has_gone = done.send(self.send_minted(write, minted));
+        let mut results = results.into_iter();
+        for Queued { write, done } in queued {
+            let begun = results
+                .next()
+                .map_or(Ok(None), |minted| self.send_minted(write, minted));
+            let _caller_has_gone = done.send(begun);
         }
     }
 
@@ -188,7 +192,7 @@ impl Coordinator {
             deadline,
         } = write;
         let minted = match minted {
-            Ok(minted) => minted,
+            Ok(minted) => self.in_flight.count_siblings(minted, &permit),
             Err(refusal) => return refusal.lease().map(|_| None),
         };
         let sent = self.send(&replicas, &requirement, &minted, mint.key, deadline, permit);
@@ -211,6 +215,7 @@ impl Coordinator {
         let minted = self
             .mint(&self.mint_of(request, &replicas), request.deadline)
             .await?;
+        let minted = self.in_flight.count_siblings(minted, &permit);
         let sent = self.send(
             &replicas,
             &requirement,

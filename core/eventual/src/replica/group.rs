@@ -25,6 +25,9 @@ const STORED_BYTES_MAX: usize = 128 << 10;
 /// The longest time that this may take. Other writers wait while it is repeated.
 const STORED_TIME_MAX: Duration = Duration::from_millis(2);
 
+/// The bytes of records after which `mint_all` stops. A small write can join large siblings.
+const MINTED_BYTES_MAX: usize = 8 << 20;
+
 /// A version that is minted, and the locks that keep its key unchanged until it is stored.
 struct Pending<'a> {
     mint: &'a Mint,
@@ -136,24 +139,35 @@ impl Replica {
         }
     }
 
-    /// Like `mint` for each of the writes, in order. They share writes to the log.
+    /// Like `mint` for each of the writes, in order. They share writes to the log. It stops after some megabytes of records,
+    /// so the last writes may have no result.
     pub fn mint_all<'a>(
         &self,
         mints: impl Iterator<Item = &'a Mint>,
     ) -> Vec<Result<Minted, Refusal>> {
         let mut results = Vec::with_capacity(mints.size_hint().0);
         let mut group = Vec::new();
+        let mut bytes = 0;
         for mint in mints {
+            if bytes > MINTED_BYTES_MAX {
+                break;
+            }
             let locks = self.try_lock(mint).or_else(|| {
                 // The group itself may hold the lock.
                 self.store_group(&mut group, &mut results);
                 self.try_lock(mint)
             });
             let Some(locks) = locks else {
-                results.push(self.mint(mint));
+                results.push(
+                    self.mint(mint)
+                        .inspect(|minted| bytes += minted.record.len()),
+                );
                 continue;
             };
-            match self.next_version(&locks.open, mint) {
+            match self
+                .next_version(&locks.open, mint)
+                .inspect(|(_, minted)| bytes += minted.record.len())
+            {
                 Ok((before, minted)) => group.push(Pending {
                     mint,
                     before,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::lifecycle::NodeContext;
 use crate::notice;
 use crate::topology::{Agreement, Moves, NodeTopology};
+use ringkeep_base::env::Deadline;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -27,6 +28,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often a voter looks for members to remove, and a leaving member checks its successors.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long the other members get to follow one that has returned.
+const REUNION: Duration = Duration::from_secs(10);
+
 /// Leaves and removals of ephemeral members.
 pub(crate) struct Departures {
     env: Env,
@@ -38,6 +42,16 @@ pub(crate) struct Departures {
     agreement: Arc<Agreement>,
     moves: Arc<Moves>,
     ends_archive: Mutex<bool>,
+    absences: Mutex<Absences>,
+}
+
+/// Notices the end of a split, after which the members return one by one.
+#[derive(Default)]
+struct Absences {
+    /// The members that have been down for longer than `REUNION`.
+    long: BTreeSet<NodeNumber>,
+    /// Set when one of them has returned.
+    reunion: Option<Deadline>,
 }
 
 impl Departures {
@@ -56,6 +70,7 @@ impl Departures {
             agreement: Arc::clone(agreement),
             moves: Arc::clone(moves),
             ends_archive: Mutex::default(),
+            absences: Mutex::default(),
         })
     }
 
@@ -274,10 +289,32 @@ impl Departures {
                 .is_some_and(|member| member.ephemeral);
             is_ephemeral && time >= SILENCE_MAX && !topology.is_removed(node)
         };
-        if is_voter && self.topology.missed().into_iter().any(is_silent) {
+        if !self.is_reuniting(&topology)
+            && is_voter
+            && self.topology.missed().into_iter().any(is_silent)
+        {
             // If this fails, the next round checks again.
             let _removed = self.turn_over(|planner| planner.after_silence()).await;
         }
+    }
+
+    /// Whether a member has just returned after a long absence. That allows the removal of others, which may be next.
+    fn is_reuniting(&self, topology: &Topology) -> bool {
+        let mut absences = self.absences.lock();
+        let is_back = |node: &NodeNumber| {
+            topology.members.contains_key(node)
+                && !topology.is_removed(*node)
+                && !self.peers.is_down(*node)
+        };
+        if absences.long.iter().any(is_back) {
+            absences.reunion = Some(self.env.deadline(REUNION));
+        }
+        let missed = self.topology.missed().into_iter();
+        absences.long = missed
+            .filter(|(node, time)| *time > REUNION && self.peers.is_down(*node))
+            .map(|(node, _)| node)
+            .collect();
+        absences.reunion.is_some_and(|end| !end.passed())
     }
 
     /// Whether this node has found, while it left, that no remaining member has an archive.

@@ -2,7 +2,7 @@
 
 use super::Sending;
 use super::queue::InFlight;
-use super::routing::{Target, View};
+use super::routing::Target;
 use crate::pool::closed;
 use crate::router::unexpected;
 use ringkeep_base::env::{BoxFuture, Deadline};

@@ -218,7 +218,7 @@ mod tests {
             };
             let members = vec![Member::named("one")];
             let topology = Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, members, true);
-            let rounds = rounds(&topology.unwrap(), BucketId(0), &calls.into());
+            let rounds = rounds(&topology.unwrap(), BucketId(0), &calls[..].into());
             assert_eq!(rounds[0].indexes, order);
             assert_eq!(rounds[0].transactions.len(), transactions);
         }

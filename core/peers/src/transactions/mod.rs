@@ -28,7 +28,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
-use ringkeep_commands::{Call, Command, Outcome};
+use ringkeep_commands::{Call, Outcome};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Topology};
@@ -288,9 +288,10 @@ impl<'a> Sending<'a> {
     fn may_share(&self, transaction: &Transaction) -> bool {
         let request = self.request;
         let is_ordinary = !request.is_forwarded && !request.stale && request.retry.is_none();
-        let is_quick = |call: &Call| !matches!(call.command, Command::Poll | Command::Snapshot);
+        let calls = &transaction.calls;
         is_ordinary
-            && transaction.calls.first().is_some_and(is_quick)
+            && !calls.is_empty()
+            && !calls.iter().any(Call::may_take_long)
             && self.origin() != Origin::Attached
     }
 

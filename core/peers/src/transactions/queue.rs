@@ -25,6 +25,8 @@ use crate::router::Router;
 /// The longest wait for the answer to another frame, which may have a slow shard or a long way.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
+/// The bytes of all replies to a batch. Calls with larger ones are repeated by themselves.
+const REPLY_BYTES_MAX: u32 = 4 << 20;
 /// From this many queues on, the idle ones are removed before another is added.
 const QUEUES_KEPT: usize = 64;
 
@@ -144,7 +146,7 @@ impl Drop for InFlight {
 }
 
 impl QueuedCalls {
-    /// A canceled write must not replace what its caller has written since.
+    /// A canceled write could replace what its caller has written since.
     fn remove_canceled(&mut self) {
         let mut start = 0;
         self.slots.retain(|slot| {
@@ -286,8 +288,11 @@ impl BatchTask {
             return;
         }
         let has_several = slots.len() > 1;
-        self.request.has_independent_calls = has_several;
-        self.request.reply_bytes_max = reply_bytes_max;
+        self.request.reply_bytes_max = if has_several {
+            reply_bytes_max.min(REPLY_BYTES_MAX)
+        } else {
+            reply_bytes_max
+        };
 
         let sending = Sending {
             router: &self.router,

@@ -4,11 +4,14 @@
 use std::cell::LazyCell;
 use std::sync::Arc;
 
+use ringkeep_base::capacity::Share;
 use smallvec::smallvec;
 
 use super::{Leader, Run, is_load, is_only};
 use crate::append::Appended;
+use crate::backlog::RECORD_BYTES;
 use crate::execute::{LeaderParts, WriteSet, execute_at};
+use crate::leading::Leading;
 use crate::leading::Message;
 use crate::outcomes::RequestState;
 use crate::shard::{Shard, State};
@@ -76,6 +79,7 @@ impl Leader {
             }
             return Ok(Ok(outcome));
         }
+        let memory = self.take_memory(state, calls, &changes)?;
         let version = match self.appender.next_version(
             run.reading(),
             state.backlog.position().version.max(*seen).max(floor),
@@ -106,7 +110,34 @@ impl Leader {
                 position,
             });
         }
+        if let Some(memory) = memory
+            && let Some(leading) = &mut state.leading
+        {
+            leading.hold_until_commit(version, memory);
+        }
         Ok(Ok(outcome))
+    }
+
+    /// Reserves memory for records that are much larger than their commands, such as that of an `APPEND`.
+    fn take_memory(
+        &self,
+        state: &State,
+        calls: &Calls,
+        changes: &WriteSet,
+    ) -> Result<Option<Share>> {
+        /// The charge of a port for a request covers this much.
+        const COVERED_BYTES: usize = 8 << 10;
+        if state.leading.as_ref().is_none_or(Leading::is_majority) {
+            return Ok(None);
+        }
+        let sent: usize = calls
+            .iter()
+            .map(|call| RECORD_BYTES + call.byte_len())
+            .sum();
+        match changes.byte_len().saturating_sub(sent + COVERED_BYTES) {
+            0 => Ok(None),
+            excess => self.replicas.rewritten.take(excess).map(Some),
+        }
     }
 
     /// Runs commands on the leader's view of a shard.

@@ -65,6 +65,7 @@ impl Progress {
         let room = Allowance {
             reply_bytes: limits.results_bytes_max.saturating_sub(framing).min(most),
             command_bytes: limits.command_bytes_max.min(most),
+            is_limited: request.reply_bytes_max < u32::MAX,
             worked: 0,
         };
         Self {
@@ -172,6 +173,12 @@ impl Leader {
             if progress.must_yield() {
                 tokio::task::yield_now().await;
                 progress.room.worked = 0;
+                if deadline.passed() {
+                    let late = Error::new(ErrorKind::Timeout, "the deadline passed");
+                    progress
+                        .answers
+                        .resize(request.transactions.len(), Answer::Failed(late));
+                }
             }
             if progress.answers.len() == request.transactions.len() {
                 break;

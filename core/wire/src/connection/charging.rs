@@ -215,7 +215,7 @@ impl Serving {
         }
         if is_uncertain {
             for_each_error(&mut response, |error| {
-                *error = error.clone().maybe_applied_if(true)
+                *error = error.clone().maybe_applied_if(true);
             });
         }
         response

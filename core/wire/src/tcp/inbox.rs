@@ -376,7 +376,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_that_finish_no_frame_hold_their_memory_for_some_seconds() {
         let env = env();
-        let pool = Pool::new(&env, &Settings::default());
+        let settings = Settings {
+            memory_bytes: 128 << 20,
+            ..Settings::default()
+        };
+        let pool = Pool::new(&env, &settings);
         let quota = pool.of_client().unwrap();
         let mut idle = sent_by_client(&env, &quota, 70).await;
         let begun = env.now();
