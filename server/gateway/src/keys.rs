@@ -228,7 +228,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 None => run(share, Cow::Owned(call)).await,
             }
         };
-        let mut replies = stream::iter(calls.iter().cloned().into_iter().zip(done))
+        let mut replies = stream::iter(calls.iter().cloned().zip(done))
             .map(finish)
             .buffered(concurrency as usize);
         let mut failure = None;

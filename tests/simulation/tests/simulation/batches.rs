@@ -1,7 +1,11 @@
-//! Tests that records of eventual buckets share messages and writes to the log.
+//! Tests that records share messages and writes to the log, and that their number is bounded.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use ringkeep::Consistency;
 use ringkeep_base::settings::Durability;
+use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
@@ -74,5 +78,38 @@ fn a_member_that_was_down_receives_its_records_in_batches() {
                 value
             );
         }
+    });
+}
+
+#[test]
+fn small_appends_to_a_large_value_do_not_pile_up_at_a_leader_without_followers() {
+    World::run(Plan::new(1, 3, Durability::Interval), async |world| {
+        world.cluster.start_all().await.unwrap();
+        let settings = BucketSettings {
+            kind: ringkeep_ring::Kind::Strong,
+            ..BucketSettings::named("large", Replicas::Count(3))
+        };
+        world.cluster.node(0).create_bucket(settings).await.unwrap();
+        let bucket = |machine| world.cluster.node(machine).bucket("large");
+        bucket(0).put("key", vec![7; 1 << 20]).await.unwrap();
+        world.env.sleep(Duration::from_secs(2)).await;
+        for (one, other) in [("m0", "m1"), ("m0", "m2"), ("m1", "m2")] {
+            world.cluster.network().cut_both(one, other);
+        }
+        let all_writes = || {
+            (0..3)
+                .map(|machine| log_writes(&world, machine))
+                .sum::<u64>()
+        };
+        let before = all_writes();
+        let appends = (0..600).map(|number| {
+            bucket(number % 3)
+                .append("key", "x")
+                .timeout(Duration::from_millis(100))
+                .into_future()
+        });
+        assert!(join_all(appends).await.iter().all(Result::is_err));
+        let writes = all_writes() - before;
+        assert!((5..50).contains(&writes), "{writes} of 200 records");
     });
 }
