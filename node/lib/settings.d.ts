@@ -58,9 +58,9 @@ export interface LimitSettings {
    */
   record_age_ms?: number | undefined
   /**
-   * Maximum number of requests of one client that a node handles at once. A client is a token, a certificate or an
-   * address. Further requests fail as `Overloaded`, and clients retry them. The default keeps every core busy. A higher
-   * limit costs memory, but does not increase throughput.
+   * Maximum number of requests of one connection that a node handles at once. Further requests fail as `Overloaded`,
+   * and clients retry them. The default keeps every core busy. A higher limit costs memory, but does not increase
+   * throughput.
    */
   client_requests?: number | undefined
   /** Maximum number of requests in flight on one connection. Further ones fail as `Overloaded`. */
@@ -69,9 +69,7 @@ export interface LimitSettings {
   frame_bytes?: number | undefined
   /** Maximum number of connections that a node accepts. Each needs a file descriptor and some memory. */
   connections?: number | undefined
-  /**
-   * Maximum number of connections from one address, token or certificate, so that one client cannot use up all of them.
-   */
+  /** Maximum number of connections from one address, so that one client cannot use up all of them. */
   connections_per_address?: number | undefined
   /**
    * Maximum number of shards on each node. A strong bucket has one for each partition, or one in all if it is

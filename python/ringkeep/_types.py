@@ -158,16 +158,16 @@ class LimitSettings(TypedDict, total=False):
     - `record_age_ms`: Maximum age of a record that another node sends, by the clock of the receiver. Older ones
       are rejected and read again, so tombstones can be removed after this time. Must exceed all time limits
       between nodes plus the usual clock error.
-    - `client_requests`: Maximum number of requests of one client that a node handles at once. A client is a
-      token, a certificate or an address. Further requests fail as `Overloaded`, and clients retry them. The
-      default keeps every core busy. A higher limit costs memory, but does not increase throughput.
+    - `client_requests`: Maximum number of requests of one connection that a node handles at once. Further
+      requests fail as `Overloaded`, and clients retry them. The default keeps every core busy. A higher limit
+      costs memory, but does not increase throughput.
     - `requests_in_flight`: Maximum number of requests in flight on one connection. Further ones fail as
       `Overloaded`.
     - `frame_bytes`: Maximum size of a message between nodes. Checked before memory is allocated for it.
     - `connections`: Maximum number of connections that a node accepts. Each needs a file descriptor and some
       memory.
-    - `connections_per_address`: Maximum number of connections from one address, token or certificate, so that
-      one client cannot use up all of them.
+    - `connections_per_address`: Maximum number of connections from one address, so that one client cannot use
+      up all of them.
     - `shards`: Maximum number of shards on each node. A strong bucket has one for each partition, or one in all
       if it is colocated. Each takes about 3 kB once it is used, so this node creates no bucket beyond the
       limit. 0 means as many as fit into an eighth of `memory_bytes`, and no limit if that is 0, too.

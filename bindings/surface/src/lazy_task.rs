@@ -62,16 +62,6 @@ impl LazyTask {
         *state = State::Spawned(spawned);
     }
 
-    /// Like `cancel`, but drops a future that waits for its first wake-up here. A call in a queue then never leaves it.
-    pub(crate) fn cancel_now(&self) {
-        let state = std::mem::replace(&mut *self.state.lock(), State::Canceled);
-        if let State::Spawned(spawned) = &state {
-            spawned.abort();
-        }
-        let _inside = self.runner.runtime.enter();
-        drop(state);
-    }
-
     /// Lets the runtime drop the future.
     pub(crate) fn cancel(&self) {
         let mut state = self.state.lock();

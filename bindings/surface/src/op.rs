@@ -78,7 +78,7 @@ impl Ticket {
         if let Some((pid, task)) = &self.0
             && *pid == fork::pid()
         {
-            task.cancel_now();
+            task.cancel();
         }
     }
 }

@@ -187,16 +187,13 @@ impl Call {
         self.command == Command::Poll
     }
 
-    /// Whether the command may take long at the leader: a poll, a page of a snapshot, or a script.
+    /// Whether the command runs a script.
     #[must_use]
-    pub fn may_take_long(&self) -> bool {
-        match self.command {
-            Command::Poll | Command::Snapshot => true,
-            Command::ExtensionRead | Command::ExtensionWrite => {
-                self.argument(2).starts_with(b"eval")
-            }
-            _ => false,
-        }
+    pub fn is_script(&self) -> bool {
+        matches!(
+            self.command,
+            Command::ExtensionRead | Command::ExtensionWrite
+        ) && self.argument(2).starts_with(b"eval")
     }
 
     /// The size of the arguments in bytes.

@@ -25,6 +25,8 @@ const WORK_BYTES_MAX: usize = 33 << 20;
 const COLOCATED_WORK_BYTES_MAX: usize = 256 << 20;
 /// The work of one lookup in the engine, in bytes.
 const LOOKUP_BYTES: usize = 2 << 10;
+/// A transaction adds up its changes again after it has written this many bytes.
+const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 
 /// The most bytes of an inner record that holds no value of the application.
 const OWN_BYTES_MAX: usize = 128;
@@ -118,6 +120,8 @@ struct ShardView<'a> {
     work_max: usize,
     /// Bytes of the values that commands have got.
     fetched: usize,
+    /// Bytes of the values that were written since the size of `writes` was checked.
+    unchecked: usize,
     /// The memory of the running command.
     held: usize,
     held_max: usize,
@@ -156,6 +160,7 @@ pub(crate) fn execute_at<'a>(
         worked: 0,
         work_max,
         fetched: 0,
+        unchecked: 0,
         held: 0,
         held_max: room.command_bytes,
     };
@@ -445,6 +450,11 @@ impl View for ShardView<'_> {
         let own_bytes = if is_inner(key) { OWN_BYTES_MAX } else { 0 };
         check_value(&value, self.rules.value_bytes_max.max(own_bytes))?;
         self.work(value.len())?;
+        self.unchecked += value.len();
+        if self.unchecked > UNCHECKED_BYTES_MAX {
+            self.writes.check_size(self.rules.update_bytes_max)?;
+            self.unchecked = 0;
+        }
         let expiry = self.expiry(key, expiry)?;
         self.writes.insert(
             key,
@@ -583,6 +593,22 @@ mod tests {
             replies.into_vec(),
             writes.0.into_iter().map(shown).collect(),
         )
+    }
+
+    #[test]
+    fn a_transaction_stops_as_soon_as_its_changes_are_too_large() {
+        let rules = Rules {
+            value_bytes_max: 8 << 20,
+            colocated: true,
+            ..RULES
+        };
+        let set =
+            |number: u32| Command::Set.call([number.to_string().into(), vec![7; 2 << 20].into()]);
+        let calls: Vec<_> = (0..20).map(set).collect();
+        let mut room = Allowance::new(100_000);
+        let error = execute(&calls, &|| POLICY, rules, &mut room, &mut |_| Ok(None)).unwrap_err();
+        assert!(error.to_string().contains("split it"), "{error}");
+        assert!(room.worked < 8 << 20, "{} bytes", room.worked);
     }
 
     #[test]

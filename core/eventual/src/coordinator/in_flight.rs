@@ -136,13 +136,27 @@ impl Coordinator {
             .in_flight
             .take(sent_bytes(request), request.deadline)
             .await?;
-        while self.in_flight.siblings.is_used_up() {
-            if request.deadline.passed() {
-                return Err(overloaded());
+        if self.in_flight.siblings.is_used_up() && self.has_large_record(replicas, request).await {
+            while self.in_flight.siblings.is_used_up() {
+                if request.deadline.passed() {
+                    return Err(overloaded());
+                }
+                self.context.env.sleep(POLL_INTERVAL).await;
             }
-            self.context.env.sleep(POLL_INTERVAL).await;
         }
         Ok(Some(permit))
+    }
+
+    /// Whether the stored record is much larger than a write, which may keep it as a sibling.
+    async fn has_large_record(&self, replicas: &KeyReplicas, request: &WriteRequest) -> bool {
+        let replica = &self.context.replica;
+        replica
+            .prefetch(replicas.copy, request.bucket, &request.key)
+            .await;
+        let covered = sent_bytes(request) as u64 + UNCOUNTED_BYTES;
+        // The write itself reports a failed read.
+        let stored = replica.read(replicas.copy, request.bucket, &request.key);
+        matches!(stored, Ok(Some(record)) if record.len() as u64 > covered)
     }
 }
 

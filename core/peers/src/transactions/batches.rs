@@ -133,7 +133,9 @@ impl Sending<'_> {
 
         let shares = knows_leaders
             && batch.is_small()
-            && own.iter().all(|transaction| self.may_share(transaction));
+            && own
+                .iter()
+                .all(|transaction| self.may_share(transaction, node));
         let mut attempt = if shares {
             self.enqueue(node, own, self.attempt_limit())
         } else {

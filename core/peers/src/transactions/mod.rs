@@ -28,7 +28,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
-use ringkeep_commands::{Call, Outcome};
+use ringkeep_commands::{Call, Command, Outcome};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Topology};
@@ -194,11 +194,12 @@ impl<'a> Sending<'a> {
         let [transaction] = &*self.request.transactions else {
             return None;
         };
-        if !self.may_share(transaction) {
-            return None;
-        }
+
         let leader =
             self.known_leader(transaction.partition, &self.owners(transaction.partition))?;
+        if !self.may_share(transaction, leader) {
+            return None;
+        }
         let limit = self.attempt_limit();
         let mut transaction = transaction.clone();
         if transaction.writes() {
@@ -285,13 +286,18 @@ impl<'a> Sending<'a> {
     }
 
     /// Whether the request is an ordinary call of this process, which can share its frame with others.
-    fn may_share(&self, transaction: &Transaction) -> bool {
+    fn may_share(&self, transaction: &Transaction, leader: NodeNumber) -> bool {
         let request = self.request;
         let is_ordinary = !request.is_forwarded && !request.stale && request.retry.is_none();
+        let is_slow = |call: &Call| {
+            // At their leader, the queue keeps scripts from taking all threads.
+            let is_sent_script = call.is_script() && self.origin() != Origin::Member(leader);
+            is_sent_script || matches!(call.command, Command::Poll | Command::Snapshot)
+        };
         let calls = &transaction.calls;
         is_ordinary
             && !calls.is_empty()
-            && !calls.iter().any(Call::may_take_long)
+            && !calls.iter().any(is_slow)
             && self.origin() != Origin::Attached
     }
 
