@@ -205,7 +205,7 @@ pub(crate) fn execute(
     execute_at(None, calls, policy, rules, room, read)
 }
 
-/// What the remaining transactions of a request may use.
+/// The limits for the remaining transactions of a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     /// The bytes of their replies.

@@ -1,4 +1,4 @@
-//! What the transactions of a request leave to store and to send. The leader does that after all of them: one write to
+//! The pending writes and messages of a request. The leader handles them after all transactions: one write to
 //! its log, and for each peer one message with updates and one that confirms reads.
 //!
 //! Only as many followers confirm as a majority needs. If one refuses or is late, each shard sends an update to all its

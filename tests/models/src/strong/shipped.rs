@@ -28,7 +28,7 @@ struct Leadership {
     holder: u8,
 }
 
-/// What the model wants to know from a leader.
+/// A query of the model to a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Question {
     /// Is a batch committed that these nodes have stored?
