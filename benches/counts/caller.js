@@ -22,9 +22,10 @@ async function tagLedBy(db, address) {
   }
 }
 
-async function job(queue) {
+// A worker that is one job behind. Going on with its loop ends that job.
+async function job(queue, jobs) {
   await queue.push(VALUE)
-  await queue.claim({}, () => true)
+  await jobs.next()
 }
 
 async function repeat({ callers, call }, count) {
@@ -44,13 +45,14 @@ async function main() {
   const other = keys(tag, 500)
   const spread = keys('user:', 1000)
   const queue = db.queue(`${tag}jobs`)
+  const jobs = queue.jobs({ lease: 3_600_000 })
   await db.putMany([...other, ...spread].map((key) => [key, VALUE]))
   const operations = {
     'put, second leads': { callers: 1, call: (n) => db.put(other[n % 500], VALUE) },
     'get, second leads': { callers: 1, call: (n) => db.get(other[n % 500]) },
     'put, 64 callers': { callers: 64, call: (n) => db.put(spread[n % 1000], VALUE) },
     'get, 64 callers': { callers: 64, call: (n) => db.get(spread[n % 1000]) },
-    'job: push, claim, done': { callers: 1, call: () => job(queue) }
+    'job: push, claim, done': { callers: 1, call: () => job(queue, jobs) }
   }
   console.log()
   for await (const line of readline.createInterface({ input: process.stdin })) {

@@ -134,7 +134,6 @@ def join(run, given):
     storage = {"memtable_bytes": memtable_bytes}
     with ringkeep.open(run.directory / "sender", listen=seed, create=True, partitions=16, storage=storage) as db:
         db.ready()
-        # With fewer than 128 batches in a shard, the sender would look up each key instead of scanning.
         for start in range(0, operation.count, 100):
             db.put_many((b"user:%08d" % number, os.urandom(1000)) for number in range(start, start + 100))
 

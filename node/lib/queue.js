@@ -10,6 +10,9 @@ const { asyncDispose, holding } = require('./strong.js')
 /** A wait without an end. */
 const FOREVER = 100 * 365 * 86_400_000
 
+/** Lets the `done` of a claim also claim the next job. */
+let prefetchNext
+
 class Queue {
   #bucket
   #name
@@ -56,6 +59,7 @@ class Queue {
         if (error?.code !== 'RINGKEEP_CLOSED' && !o.signal?.aborted) throw error
       })
       if (job === undefined) return
+      prefetchNext(job)
       let goesOn = false
       try {
         yield job
@@ -104,6 +108,10 @@ class Queue {
 class Claim {
   #native
   #signal
+
+  static {
+    prefetchNext = (job) => job.#native.prefetchNext()
+  }
 
   constructor(claimed, codec, signal) {
     this.#signal = signal

@@ -47,6 +47,12 @@ impl Claim {
         self.thread.reply(0, guard(|| self.claim.check()))
     }
 
+    /// Lets `done` also claim the next job.
+    #[napi]
+    pub fn prefetch_next(&self) {
+        self.claim.prefetch_next();
+    }
+
     /// Removes the job from its queue.
     #[napi]
     pub fn done(&self, id: u32) -> i64 {

@@ -229,6 +229,7 @@ impl Claim {
     /// Notes that the end of `with` must not raise, because that would end the worker's loop.
     fn _join_loop(&self) {
         self.is_in_loop.store(true, Ordering::Relaxed);
+        self.handle.prefetch_next();
     }
 
     /// Ends the claim as its block has ended: with this exception, or with None.

@@ -74,6 +74,13 @@ impl ClaimHandle {
         self.0.open()?.claim().check()
     }
 
+    /// Lets `done` also claim the next job, for a worker's loop.
+    pub fn prefetch_next(&self) {
+        if let Ok(held) = self.0.object() {
+            held.claim.prefetch_next();
+        }
+    }
+
     /// Removes the job from its queue. Only the first of `done` and `release` counts.
     pub fn done(&self) -> Op<()> {
         let shared = Arc::clone(&self.0);

@@ -8,14 +8,15 @@ use super::collection::Collection;
 use super::context::Context;
 use super::float::parse_float;
 use super::members;
+use super::page::take_number;
 use super::page::{Reader, put_number};
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Decimal, Done, Reply, Stop, ValueError, number};
 
 /// The number of the insertion in a stored value.
-pub(crate) fn insertion_of(stored: &Bytes) -> u64 {
-    Reader::new(stored).number().unwrap_or(0)
+pub(crate) fn insertion_of(mut stored: &[u8]) -> u64 {
+    take_number(&mut stored).unwrap_or(0)
 }
 
 /// The value of the field in a stored value.
@@ -35,15 +36,16 @@ fn get(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8]) -> Result<Opti
 
 /// Sets a field. Returns whether it is new.
 fn set(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8], value: &[u8]) -> Result<bool> {
-    let before = hash.get(cx, field)?;
+    let field = hash.seek(cx, field)?;
+    let before = field.value();
     let mut stored = Vec::with_capacity(value.len() + 4);
     if before.is_none() {
         hash.numbers[0] = hash.numbers[0].saturating_add(1);
     }
-    let insertion = before.as_ref().map_or(hash.numbers[0], insertion_of);
+    let insertion = before.map_or(hash.numbers[0], insertion_of);
     put_number(&mut stored, insertion);
     stored.extend_from_slice(value);
-    hash.set(cx, field, &stored)?;
+    hash.change(cx, &field, Some(&stored))?;
     Ok(before.is_none())
 }
 

@@ -1,9 +1,10 @@
-//! The pages of trees. Searches and changes work on the stored bytes, so a page is never unpacked.
+//! The pages of trees. Each has a header, a table with the end of each slot, and the slots. Searches halve that table, and
+//! changes work on the stored bytes, so a page is never unpacked.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
 use super::arguments::index;
 use ringkeep_base::error::{Error, Result};
@@ -17,7 +18,11 @@ const ROOT_BYTES: usize = 4 << 10;
 /// A tree needs at least 2^h insertions to reach the height h, so none is higher.
 const HEIGHT_MAX: u8 = 64;
 /// Larger counts are cut to this, which keeps all sums in range.
-const COUNT_MAX: u64 = 1 << 48;
+const COUNT_MAX: u64 = (1 << 48) - 1;
+/// The height, the number of slots, and that of entries in six bytes.
+const HEADER_BYTES: usize = 8;
+/// The bytes of a slot in the table.
+const END_BYTES: usize = 4;
 
 /// A node of a tree.
 #[derive(Clone, Default, Debug)]
@@ -27,7 +32,7 @@ pub(crate) struct Page {
     pub(crate) slot_count: usize,
     /// The number of entries in the tree below.
     pub(crate) len: u64,
-    /// The slots.
+    /// The page as it is stored. It may be empty if there are no slots.
     pub(crate) body: Bytes,
 }
 
@@ -40,10 +45,8 @@ pub(crate) struct Slot<'a> {
     pub(crate) child: u64,
     /// The number of entries: 1 in a leaf.
     pub(crate) count: u64,
-    /// The number of entries in the earlier slots of its page.
-    pub(crate) before: u64,
-    /// Its place in the body of its page.
-    pub(crate) bytes: Range<usize>,
+    /// Its index in its page.
+    pub(crate) at: usize,
 }
 
 /// The place of an entry in a tree.
@@ -60,20 +63,20 @@ pub(crate) fn damaged() -> Error {
 /// Appends a number, seven bits in each byte.
 pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
-        out.put_u8(number.to_le_bytes()[0] | 0x80);
+        out.push(number.to_le_bytes()[0] | 0x80);
         number >>= 7;
     }
-    out.put_u8(number.to_le_bytes()[0]);
+    out.push(number.to_le_bytes()[0]);
 }
 
 /// Appends bytes after their length.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
-    out.put_slice(bytes);
+    out.extend_from_slice(bytes);
 }
 
 #[inline]
-fn take_number(rest: &mut &[u8]) -> Option<u64> {
+pub(crate) fn take_number(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     let mut shift = 0;
     loop {
@@ -156,16 +159,42 @@ impl<'a> Slot<'a> {
             ..Self::default()
         }
     }
+
+    fn byte_len(&self, height: u8) -> usize {
+        let number = |number: u64| number.max(1).ilog2() as usize / 7 + 1;
+        let rest = if height == 0 {
+            self.value.len()
+        } else {
+            number(self.child) + number(self.count)
+        };
+        number(self.key.len() as u64) + self.key.len() + rest
+    }
+
+    fn encode(&self, height: u8, out: &mut Vec<u8>) {
+        put_bytes(out, self.key);
+        if height == 0 {
+            out.extend_from_slice(self.value);
+        } else {
+            put_number(out, self.child);
+            put_number(out, self.count);
+        }
+    }
 }
 
 impl Page {
     /// Creates a page with these slots.
     pub(crate) fn new(height: u8, slots: &[Slot<'_>]) -> Self {
+        let mut slots = slots.to_vec();
+        if height > 0
+            && let Some(first) = slots.first_mut()
+        {
+            first.key = &[];
+        }
         Self {
             height,
             ..Self::default()
         }
-        .splice(0..0, 0, 0, slots)
+        .splice(0..0, &slots)
     }
 
     pub(crate) fn is_leaf(&self) -> bool {
@@ -187,140 +216,194 @@ impl Page {
         self.slot_count <= SLOTS_MAX && self.body.len() <= PAGE_BYTES
     }
 
-    /// The size of the page when it is encoded, or a little more.
-    pub(crate) fn byte_len(&self) -> usize {
-        self.body.len() + 16
+    /// The size of a page with some of these slots.
+    pub(crate) fn byte_len_of(&self, slots: &[Slot<'_>]) -> usize {
+        let (ends, _) = self.parts();
+        let first = slots.first().map_or(0, |slot| slot.at);
+        HEADER_BYTES
+            + END_BYTES * slots.len()
+            + start_of(ends, first + slots.len()).saturating_sub(start_of(ends, first))
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u8(self.height);
-        put_number(out, self.slot_count as u64);
-        put_number(out, self.len);
-        put_bytes(out, &self.body);
-    }
-
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self> {
-        let height = reader.number()?;
-        let slot_count = index(reader.number()?);
-        let height = u8::try_from(height).map_err(|_| damaged())?;
-        if height > HEIGHT_MAX || slot_count > SLOTS_MAX {
+    /// Reads the header. A damaged slot is noticed when it is used.
+    #[inline]
+    pub(crate) fn decode(body: Bytes) -> Result<Self> {
+        let Some(header @ &[height, slot_count, ..]) = body.first_chunk::<HEADER_BYTES>() else {
+            return if body.is_empty() {
+                Ok(Self::default())
+            } else {
+                Err(damaged())
+            };
+        };
+        let len = u64::from_le_bytes(*header) >> 16;
+        let is_counted = height > 0 || len == u64::from(slot_count);
+        let slot_count = usize::from(slot_count);
+        if height > HEIGHT_MAX
+            || slot_count > SLOTS_MAX
+            || !is_counted
+            || body.len() < HEADER_BYTES + END_BYTES * slot_count
+        {
             return Err(damaged());
         }
         Ok(Self {
             height,
             slot_count,
-            len: reader.number()?.min(COUNT_MAX),
-            body: reader.bytes()?,
+            len,
+            body,
+        })
+    }
+
+    /// The table, and the bytes of the slots.
+    #[inline]
+    fn parts(&self) -> (&[[u8; END_BYTES]], &[u8]) {
+        let rest = self.body.get(HEADER_BYTES..).unwrap_or_default();
+        let (ends, slots) = rest
+            .split_at_checked(END_BYTES * self.slot_count)
+            .unwrap_or_default();
+        (ends.as_chunks().0, slots)
+    }
+
+    /// The slot with this index. `None` if there is none, or if it is damaged.
+    #[inline]
+    pub(crate) fn slot(&self, at: usize) -> Option<Slot<'_>> {
+        let (ends, slots) = self.parts();
+        let mut rest = slots.get(start_of(ends, at)..offset(*ends.get(at)?))?;
+        let key = take_bytes(&mut rest)?;
+        if self.is_leaf() {
+            return Some(Slot {
+                at,
+                ..Slot::entry(key, rest)
+            });
+        }
+        Some(Slot {
+            key,
+            value: &[],
+            child: take_number(&mut rest)?,
+            count: take_number(&mut rest)?.min(COUNT_MAX),
+            at,
         })
     }
 
     /// The slots, up to the first that is damaged.
-    #[inline]
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot<'_>> {
-        let mut rest = &self.body[..];
-        let mut entries = 0;
-        (0..self.slot_count).map_while(move |_| {
-            let start = self.body.len() - rest.len();
-            let key = take_bytes(&mut rest)?;
-            let (value, child, count) = match self.height {
-                0 => (take_bytes(&mut rest)?, 0, 1),
-                _ => (
-                    &[][..],
-                    take_number(&mut rest)?,
-                    take_number(&mut rest)?.min(COUNT_MAX),
-                ),
-            };
-            entries += count;
-            let bytes = start..self.body.len() - rest.len();
-            Some(Slot {
-                key,
-                value,
-                child,
-                count,
-                before: entries - count,
-                bytes,
-            })
-        })
+        (0..self.slot_count).map_while(|at| self.slot(at))
+    }
+
+    /// The slots that have entries with these ranks, each with the number of entries before it.
+    pub(crate) fn slots_of(&self, ranks: Range<u64>) -> impl Iterator<Item = (u64, Slot<'_>)> {
+        let mut passed = if self.is_leaf() { ranks.start } else { 0 };
+        let slots = (index(passed)..self.slot_count).map_while(move |at| {
+            let before = passed;
+            let slot = self.slot(at).filter(|_| before < ranks.end)?;
+            passed += slot.count;
+            Some((before, slot))
+        });
+        slots.skip_while(move |(before, slot)| before + slot.count <= ranks.start)
+    }
+
+    /// Searches the slots from an index on, as `binary_search` does.
+    pub(crate) fn search(&self, mut low: usize, key: &[u8]) -> Result<usize, usize> {
+        let (ends, slots) = self.parts();
+        let mut high = ends.len();
+        while low < high {
+            let middle = low.midpoint(high);
+            let mut slot = slots.get(start_of(ends, middle)..).unwrap_or_default();
+            match compare(take_bytes(&mut slot).unwrap_or_default(), key) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => high = middle,
+            }
+        }
+        Err(low)
     }
 
     /// The child of an inner page that has a place, and the place within that child.
     pub(crate) fn child<'p>(&self, place: Place<'p>) -> Result<(Slot<'_>, Place<'p>)> {
-        let mut slots = self.slots();
-        let mut found = slots.next().ok_or_else(damaged)?;
-        for slot in slots {
-            match place {
-                Place::Rank(rank) if slot.before > rank => break,
-                Place::Key(key) if compare(slot.key, key).is_gt() => break,
-                _ => found = slot,
+        match place {
+            Place::Key(key) => {
+                let at = self.search(1, key).unwrap_or_else(|next| next - 1);
+                Ok((self.slot(at).ok_or_else(damaged)?, place))
+            }
+            Place::Rank(rank) => {
+                // The last child also has the place after all entries.
+                let last = self
+                    .slot(self.slot_count.saturating_sub(1))
+                    .ok_or_else(damaged)?;
+                let (before, slot) = match self.len.saturating_sub(last.count) {
+                    before if before <= rank => (before, last),
+                    _ => self.slots_of(rank..rank + 1).next().ok_or_else(damaged)?,
+                };
+                Ok((slot, Place::Rank(rank - before)))
             }
         }
-        let within = if let Place::Rank(rank) = place {
-            Place::Rank(rank - found.before)
-        } else {
-            place
-        };
-        Ok((found, within))
     }
 
-    /// The entry of a leaf with a key. For another key or a rank, the gap where it belongs: a slot without entries.
-    pub(crate) fn entry(&self, place: Place<'_>) -> Slot<'_> {
-        let gap = |before, at| Slot {
-            before,
-            bytes: at..at,
-            ..Slot::default()
-        };
-        for slot in self.slots() {
-            match place {
-                Place::Rank(rank) if slot.before < rank => {}
-                Place::Rank(_) => return gap(slot.before, slot.bytes.start),
-                Place::Key(key) => match compare(slot.key, key) {
-                    Ordering::Less => {}
-                    Ordering::Equal => return slot,
-                    Ordering::Greater => return gap(slot.before, slot.bytes.start),
-                },
-            }
-        }
-        gap(self.len, self.body.len())
-    }
-
-    /// Returns the page with other slots in place of one, or of a gap.
-    pub(crate) fn replace(&self, old: &Slot<'_>, new: &[Slot<'_>]) -> Self {
-        let old_slots = usize::from(!old.bytes.is_empty());
-        self.splice(old.bytes.clone(), old_slots, old.count, new)
-    }
-
-    /// Returns the page with other slots in place of some bytes, which have this many slots and entries.
-    pub(crate) fn splice(
-        &self,
-        bytes: Range<usize>,
-        slots: usize,
-        entries: u64,
-        new: &[Slot<'_>],
-    ) -> Self {
-        let added: usize = new
-            .iter()
-            .map(|slot| slot.key.len() + slot.value.len() + 16)
+    /// Returns the page with other slots in place of those with these indexes.
+    pub(crate) fn splice(&self, old: Range<usize>, new: &[Slot<'_>]) -> Self {
+        let (ends, slots) = self.parts();
+        let earlier_ends = ends.get(..old.start).unwrap_or(ends);
+        let later_ends = ends.get(old.end..).unwrap_or_default();
+        let earlier = slots
+            .get(..start_of(ends, earlier_ends.len()))
+            .unwrap_or_default();
+        let later = slots
+            .get(start_of(ends, old.end.min(ends.len())).max(earlier.len())..)
+            .unwrap_or_default();
+        let slot_count = earlier_ends.len() + new.len() + later_ends.len();
+        let removed: u64 = old
+            .map_while(|at| self.slot(at))
+            .map(|slot| slot.count)
             .sum();
-        let mut body = Vec::with_capacity(self.body.len() - bytes.len() + added);
-        body.put_slice(self.body.get(..bytes.start).unwrap_or_default());
+        let len = COUNT_MAX
+            .min(self.len.saturating_sub(removed) + new.iter().map(|slot| slot.count).sum::<u64>());
+        let added: usize = new.iter().map(|slot| slot.byte_len(self.height)).sum();
+
+        let mut body = Vec::with_capacity(
+            HEADER_BYTES + END_BYTES * slot_count + earlier.len() + added + later.len(),
+        );
+        body.extend_from_slice(
+            &(len << 16 | (slot_count as u64 & 0xFF) << 8 | u64::from(self.height)).to_le_bytes(),
+        );
+        body.extend_from_slice(earlier_ends.as_flattened());
+        let mut end = earlier.len();
         for slot in new {
-            if self.is_leaf() {
-                put_bytes(&mut body, slot.key);
-                put_bytes(&mut body, slot.value);
-            } else {
-                // The key of the first child does not count, so it is not stored.
-                let key = if body.is_empty() { &[] } else { slot.key };
-                put_bytes(&mut body, key);
-                put_number(&mut body, slot.child);
-                put_number(&mut body, slot.count);
-            }
+            end += slot.byte_len(self.height);
+            body.extend_from_slice(&narrow(end).to_le_bytes());
         }
-        body.put_slice(self.body.get(bytes.end..).unwrap_or_default());
+        let shift = narrow(end).wrapping_sub(narrow(slots.len() - later.len()));
+        body.extend_from_slice(later_ends.as_flattened());
+        for end in body.as_chunks_mut().0.iter_mut().rev().take(if shift == 0 {
+            0
+        } else {
+            later_ends.len()
+        }) {
+            *end = u32::from_le_bytes(*end).wrapping_add(shift).to_le_bytes();
+        }
+        body.extend_from_slice(earlier);
+        for slot in new {
+            slot.encode(self.height, &mut body);
+        }
+        body.extend_from_slice(later);
         Self {
             height: self.height,
-            slot_count: self.slot_count.saturating_sub(slots) + new.len(),
-            len: self.len.saturating_sub(entries) + new.iter().map(|slot| slot.count).sum::<u64>(),
+            slot_count,
+            len,
             body: body.into(),
         }
     }
+}
+
+fn narrow(offset: usize) -> u32 {
+    u32::try_from(offset).unwrap_or(u32::MAX)
+}
+
+#[inline]
+fn offset(end: [u8; END_BYTES]) -> usize {
+    u32::from_le_bytes(end) as usize
+}
+
+/// The offset of the slot with this index, which is the end of the one before it.
+#[inline]
+fn start_of(ends: &[[u8; END_BYTES]], at: usize) -> usize {
+    ends.get(at.wrapping_sub(1)).map_or(0, |end| offset(*end))
 }

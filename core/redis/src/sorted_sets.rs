@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::arguments::{Args, index, positions, refusal, syntax_error};
 use super::collection::{Collection, OPEN_BYTES, SCORE_BYTES};
+use super::collection::{Name, joined};
 use super::context::{Context, Turn};
 use super::float::{parse_float, score_of, sortable};
 use super::tree::ENTRY_WORK;
@@ -25,25 +27,30 @@ fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
     Collection::open(cx, key, Type::SortedSet)
 }
 
-fn key_of(score: f64, member: &[u8]) -> Vec<u8> {
-    [&sortable(score).to_be_bytes(), member].concat()
+fn key_of(score: f64, member: &[u8]) -> SmallVec<[u8; 64]> {
+    joined(&sortable(score).to_be_bytes(), member)
 }
 
 fn score(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<Option<f64>> {
     Ok(set.get(cx, member)?.map(|stored| score_of(&stored)))
 }
 
-/// Removes a member with this score from the sequence.
-fn unlink(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64) -> Result<()> {
-    let (rank, _) = set.find(cx, &key_of(score, member))?;
-    set.remove(cx, rank..rank + 1)
-}
-
-/// Sets the score of a member that is not in the sequence.
-fn link(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64) -> Result<()> {
+/// Sets the score of a member whose name was just found, or removes it.
+fn change(
+    cx: &mut Context<'_>,
+    set: &mut Collection,
+    name: &Name,
+    member: &[u8],
+    score: Option<f64>,
+) -> Result<()> {
+    if let Some(before) = name.value() {
+        set.remove_key(cx, &joined(before, member))?;
+    }
+    let Some(score) = score else {
+        return set.change(cx, name, None);
+    };
     let key = key_of(score, member);
-    let (stored_score, _) = key.split_at(SCORE_BYTES);
-    set.set(cx, member, stored_score)?;
+    set.change(cx, name, key.get(..SCORE_BYTES))?;
     set.insert(cx, &key, &[])?;
     set.sweep(cx)
 }
@@ -85,7 +92,8 @@ fn remove(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>) -> Resu
 fn store(cx: &mut Context<'_>, key: &Bytes, members: &[Scored]) -> Done {
     let mut set = Collection::replacing(cx, key, Type::SortedSet)?;
     for (member, score) in members {
-        link(cx, &mut set, member, *score)?;
+        let name = set.seek(cx, member)?;
+        change(cx, &mut set, &name, member, Some(*score))?;
     }
     set.save(cx)?;
     Ok(Reply::count(members.len()))
@@ -146,7 +154,8 @@ pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut count = 0;
     let mut last = None;
     for ([_, member], mut new) in pairs.iter().zip(scores) {
-        let before = score(cx, &mut set, member)?;
+        let name = set.seek(cx, member)?;
+        let before = name.value().map(score_of);
         if nx && before.is_some() || xx && before.is_none() {
             continue;
         }
@@ -159,10 +168,7 @@ pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         }
         last = Some(new);
         if before != last {
-            if let Some(before) = before {
-                unlink(cx, &mut set, member, before)?;
-            }
-            link(cx, &mut set, member, new)?;
+            change(cx, &mut set, &name, member, Some(new))?;
             if ch || before.is_none() {
                 count += 1;
             }
@@ -180,9 +186,9 @@ pub(crate) fn zrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut set = open(cx, args.at(0))?;
     let mut removed = 0;
     for member in args.from(1) {
-        if let Some(score) = score(cx, &mut set, member)? {
-            set.unset(cx, member)?;
-            unlink(cx, &mut set, member, score)?;
+        let name = set.seek(cx, member)?;
+        if name.value().is_some() {
+            change(cx, &mut set, &name, member, None)?;
             removed += 1;
         }
     }

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::arguments::index;
-use super::page::{Page, Place, Reader, SLOTS_MAX, Slot, damaged, is_full};
+use super::page::{Page, Place, SLOTS_MAX, Slot, damaged, is_full};
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Pages;
 use ringkeep_commands::{Expiry, View};
@@ -33,6 +34,49 @@ struct Ends {
 /// The part of a range that lies among the `count` entries from `start` on, counted from there.
 pub(crate) fn overlap(range: &Range<u64>, start: u64, count: u64) -> Range<u64> {
     range.start.saturating_sub(start)..range.end.saturating_sub(start).min(count)
+}
+
+/// A place in a tree with the path to it. It is valid until that tree changes.
+pub(crate) struct Cursor {
+    /// The inner pages from the root on, each with the index of the next page.
+    path: SmallVec<[(Page, usize); 2]>,
+    pub(crate) leaf: Page,
+    /// The slot with the key that was searched, or the empty range where the entry belongs.
+    slots: Range<usize>,
+}
+
+impl Cursor {
+    /// The value of the key that was searched.
+    pub(crate) fn value(&self) -> Option<&[u8]> {
+        Some(self.leaf.slot(self.slots.clone().next()?)?.value)
+    }
+
+    /// The same, for a reply.
+    pub(crate) fn shared_value(&self) -> Option<Bytes> {
+        self.value().map(|value| self.leaf.body.slice_ref(value))
+    }
+
+    /// The number of entries before the leaf.
+    pub(crate) fn rank_of_leaf(&self) -> u64 {
+        let earlier = self
+            .path
+            .iter()
+            .flat_map(|(page, at)| page.slots().take(*at));
+        earlier.map(|slot| slot.count).sum()
+    }
+
+    /// The number of entries before the place.
+    pub(crate) fn rank(&self) -> u64 {
+        self.rank_of_leaf() + self.slots.start as u64
+    }
+
+    fn ends(&self) -> Ends {
+        Ends {
+            is_first: self.slots.start == 0 && self.path.iter().all(|(_, at)| *at == 0),
+            is_last: self.slots.end == self.leaf.slot_count
+                && self.path.iter().all(|(page, at)| at + 1 == page.slot_count),
+        }
+    }
 }
 
 /// A page during a command.
@@ -78,7 +122,7 @@ impl Pager {
             _ => {
                 let key = self.pages.as_ref().ok_or_else(damaged)?.page(slot.child)?;
                 let found = view.get(&key)?.ok_or_else(damaged)?;
-                let page = Page::decode(&mut Reader::new(&found.value))?;
+                let page = Page::decode(found.value)?;
                 if keeps {
                     self.cache.insert(slot.child, Cached::Read(page.clone()));
                 }
@@ -98,36 +142,37 @@ impl Pager {
         self.last
     }
 
-    /// Returns the leaf of a place, and the number of entries before that leaf.
-    pub(crate) fn leaf(
-        &mut self,
-        view: &mut dyn View,
-        page: &Page,
-        place: Place<'_>,
-    ) -> Result<(Page, u64)> {
-        if page.is_leaf() {
-            view.work(SLOT_WORK * page.slot_count)?;
-            return Ok((page.clone(), 0));
-        }
-        let (slot, within) = page.child(place)?;
-        let child = self.child(view, page, &slot, true)?;
-        self.leaf(view, &child, within)
-            .map(|(leaf, before)| (leaf, before + slot.before))
-    }
-
-    /// Returns the number of entries whose keys are less, and the value of the key.
-    pub(crate) fn find(
+    /// Finds a place in a tree.
+    pub(crate) fn seek(
         &mut self,
         view: &mut dyn View,
         root: &Page,
-        key: &[u8],
-    ) -> Result<(u64, Option<Bytes>)> {
-        let (leaf, before) = self.leaf(view, root, Place::Key(key))?;
-        let slot = leaf.entry(Place::Key(key));
-        Ok((
-            before + slot.before,
-            (slot.count > 0).then(|| leaf.body.slice_ref(slot.value)),
-        ))
+        mut place: Place<'_>,
+    ) -> Result<Cursor> {
+        let mut path = SmallVec::new();
+        let mut page = root.clone();
+        while !page.is_leaf() {
+            let (slot, within) = page.child(place)?;
+            let child = self.child(view, &page, &slot, true)?;
+            let at = slot.at;
+            path.push((page, at));
+            page = child;
+            place = within;
+        }
+        view.work(SLOT_WORK * page.slot_count)?;
+        let found = match place {
+            Place::Key(key) => page.search(0, key),
+            Place::Rank(rank) => Err(index(rank).min(page.slot_count)),
+        };
+        let slots = match found {
+            Ok(at) => at..at + 1,
+            Err(at) => at..at,
+        };
+        Ok(Cursor {
+            path,
+            leaf: page,
+            slots,
+        })
     }
 
     /// Visits the entries with these ranks.
@@ -139,10 +184,10 @@ impl Pager {
         visitor: Visitor<'_>,
     ) -> Result<()> {
         view.work(SLOT_WORK * page.slot_count)?;
-        let mut passed = 0;
-        for slot in page.slots().take_while(|slot| slot.before < range.end) {
-            let part = overlap(range, slot.before, slot.count);
-            passed = slot.before + slot.count;
+        let mut passed = range.start;
+        for (before, slot) in page.slots_of(range.clone()) {
+            let part = overlap(range, before, slot.count);
+            passed = before + slot.count;
             if part.is_empty() {
                 continue;
             } else if page.is_leaf() {
@@ -168,66 +213,53 @@ impl Pager {
         place: Place<'_>,
         entries: &[Slot<'_>],
     ) -> Result<()> {
-        let mut ends = Ends {
-            is_first: true,
-            is_last: true,
-        };
-        let Some(mut page) = self.insert_below(view, root, place, entries, &mut ends)? else {
-            return Ok(());
-        };
-        while !page.fits_into_head() {
-            page = Page::new(
-                page.height + 1,
-                // A root has no slot and no record, so all its parts get new pages.
-                &self.split(&page, &Slot::default(), &Page::default(), ends),
-            );
-        }
-        *root = page;
-        Ok(())
+        let cursor = self.seek(view, root, place)?;
+        self.replace(view, root, &cursor, entries)
     }
 
-    /// Returns the page after the insertion, which may be too large. `None` if it stays the same.
-    fn insert_below(
+    /// Puts entries at a cursor, in place of the one that it has found. Without entries, that is removed.
+    pub(crate) fn replace(
         &mut self,
         view: &mut dyn View,
-        page: &Page,
-        place: Place<'_>,
+        root: &mut Page,
+        cursor: &Cursor,
         entries: &[Slot<'_>],
-        ends: &mut Ends,
-    ) -> Result<Option<Page>> {
-        view.work(page.body.len() / 4)?;
-        let mut narrow = |slot: &Slot<'_>| {
-            ends.is_first &= slot.bytes.start == 0;
-            ends.is_last &= slot.bytes.end == page.body.len();
-        };
-        if page.is_leaf() {
-            let slot = page.entry(place);
-            narrow(&slot);
-            let is_same = slot.count > 0 && matches!(entries, [entry] if entry.value == slot.value);
-            return Ok((!is_same).then(|| page.replace(&slot, entries)));
+    ) -> Result<()> {
+        if matches!(entries, [entry] if cursor.value() == Some(entry.value)) {
+            return Ok(());
         }
-        let (slot, within) = page.child(place)?;
-        narrow(&slot);
-        let old = self.child(view, page, &slot, true)?;
-        let Some(child) = self.insert_below(view, &old, within, entries, ends)? else {
-            return Ok(None);
-        };
-        if child.is_full() {
-            return Ok(Some(
-                page.replace(&slot, &self.split(&child, &slot, &old, *ends)),
-            ));
+        let mut old = &cursor.leaf;
+        view.work(old.body.len() / 4)?;
+        let mut page = old.splice(cursor.slots.clone(), entries);
+        for (parent, at) in cursor.path.iter().rev() {
+            view.work(parent.body.len() / 4)?;
+            let slot = parent.slot(*at).ok_or_else(damaged)?;
+            let replaced = *at..at + 1;
+            let count = page.len;
+            page = if count == 0 {
+                self.cache.insert(slot.child, Cached::Freed);
+                parent.splice(replaced, &[])
+            } else if page.is_full() {
+                parent.splice(replaced, &self.split(&page, &slot, old, cursor.ends()))
+            } else {
+                self.cache.insert(slot.child, Cached::Changed(page));
+                if count == slot.count {
+                    return Ok(());
+                }
+                parent.splice(replaced, &[Slot { count, ..slot }])
+            };
+            old = parent;
         }
-        let count = child.len;
-        self.cache.insert(slot.child, Cached::Changed(child));
-        Ok((count != slot.count).then(|| {
-            page.replace(
-                &slot,
-                &[Slot {
-                    count,
-                    ..slot.clone()
-                }],
-            )
-        }))
+        while !page.fits_into_head() {
+            // A root has no slot and no record, so all its parts get new pages.
+            let parts = self.split(&page, &Slot::default(), &Page::default(), cursor.ends());
+            page = Page::new(page.height + 1, &parts);
+        }
+        *root = page;
+        if entries.is_empty() {
+            self.shrink(view, root)?;
+        }
+        Ok(())
     }
 
     /// Stores a page in place of the `old` child of a slot, in parts that are not full. Returns their slots.
@@ -264,13 +296,7 @@ impl Pager {
 
     /// Cuts a page with this key into parts that are not full, each with its key.
     fn cut<'a>(page: &'a Page, key: &'a [u8], ends: Ends) -> Vec<(&'a [u8], Page)> {
-        let fits = |slots: &[Slot<'_>]| {
-            !is_full(
-                page.height,
-                slots.len(),
-                slots.iter().map(|slot| slot.bytes.len()).sum(),
-            )
-        };
+        let fits = |slots: &[Slot<'_>]| !is_full(page.height, slots.len(), page.byte_len_of(slots));
         let slots: Vec<_> = page.slots().collect();
         let mut parts = Vec::new();
         let mut uncut = vec![(key, &slots[..])];
@@ -315,6 +341,11 @@ impl Pager {
         range: &Range<u64>,
     ) -> Result<()> {
         *root = self.remove_below(view, root, range)?;
+        self.shrink(view, root)
+    }
+
+    /// Replaces a root by its only child, as long as that fits.
+    fn shrink(&mut self, view: &mut dyn View, root: &mut Page) -> Result<()> {
         while root.slot_count == 1 && !root.is_leaf() {
             let (only, _) = root.child(Place::Rank(0))?;
             let child = self.child(view, root, &only, true)?;
@@ -337,16 +368,11 @@ impl Pager {
         range: &Range<u64>,
     ) -> Result<Page> {
         view.work(SLOT_WORK * page.slot_count + page.body.len() / 4)?;
-        let mut bytes = None::<Range<usize>>;
-        let mut slots = 0;
-        let mut entries = 0;
+        let mut touched = None::<Range<usize>>;
         let mut kept = Vec::new();
-        let touched = page.slots().take_while(|slot| slot.before < range.end);
-        for slot in touched.skip_while(|slot| slot.before + slot.count <= range.start) {
-            let part = overlap(range, slot.before, slot.count);
-            bytes.get_or_insert(slot.bytes.clone()).end = slot.bytes.end;
-            slots += 1;
-            entries += slot.count;
+        for (before, slot) in page.slots_of(range.clone()) {
+            let part = overlap(range, before, slot.count);
+            touched.get_or_insert(slot.at..slot.at).end += 1;
             let child = match (page.height, part == (0..slot.count)) {
                 // An entry of a leaf.
                 (0, _) => continue,
@@ -372,7 +398,7 @@ impl Pager {
                 self.cache.insert(slot.child, Cached::Freed);
             }
         }
-        Ok(page.splice(bytes.ok_or_else(damaged)?, slots, entries, &kept))
+        Ok(page.splice(touched.ok_or_else(damaged)?, &kept))
     }
 
     /// Writes the changed pages.
@@ -381,9 +407,7 @@ impl Pager {
             match cached {
                 Cached::Read(_) => {}
                 Cached::Changed(page) => {
-                    let mut bytes = Vec::with_capacity(page.byte_len());
-                    page.encode(&mut bytes);
-                    view.put(&pages.page(number)?, bytes.into(), Expiry::Never)?;
+                    view.put(&pages.page(number)?, page.body, Expiry::Never)?;
                 }
                 Cached::Freed => view.delete(&pages.page(number)?)?,
             }
@@ -400,7 +424,7 @@ impl Pager {
         let mut pager = Self::default();
         let found = view.get(&pages.page(number)?)?;
         let page = found
-            .and_then(|found| Page::decode(&mut Reader::new(&found.value)).ok())
+            .and_then(|found| Page::decode(found.value).ok())
             .unwrap_or_default();
         for slot in page.slots() {
             match page.height {

@@ -44,16 +44,20 @@ pub struct Operation<'a> {
     pub key: &'a [u8],
     /// The new value, or `None` to delete the key.
     pub value: Option<&'a [u8]>,
-    /// The same value, if the engine can keep it without a copy.
-    pub(crate) shared: Option<&'a Bytes>,
+    /// The same value as the batch has it.
+    pub(crate) part: Option<&'a Part>,
 }
 
 /// A key or a value of a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Part {
+pub(crate) enum Part {
     /// It lies in the buffer of the batch.
     Joined(Range<usize>),
     Shared(Bytes),
+    /// See `Batch::edit`.
+    Edited(Bytes),
+    /// An edited value on its way to the log.
+    Delta(Bytes),
 }
 
 /// An atomic list of changes, applied in order: the last change of a key wins.
@@ -63,6 +67,7 @@ pub struct Batch {
     buffer: Vec<u8>,
     frees_space: bool,
     buffered: bool,
+    has_edits: bool,
 }
 
 impl Batch {
@@ -91,6 +96,37 @@ impl Batch {
         self.operations.push((key, value.map(Part::Shared)));
     }
 
+    /// Adds a put of a value that probably differs little from the one before. The log may then get only a [delta](crate::delta).
+    pub fn edit(&mut self, key: [&[u8]; 2], value: Bytes) {
+        if !crate::delta::VALUE_BYTES.contains(&value.len()) {
+            return self.change_joined(key, Some(value));
+        }
+        let key = self.join(key);
+        self.operations.push((key, Some(Part::Edited(value))));
+        self.has_edits = true;
+    }
+
+    /// The batch for the log, if that differs. `base_of` returns the value that the key of a change had before the batch.
+    pub(crate) fn with_deltas<'a>(
+        &self,
+        base_of: impl Fn(&[u8]) -> Option<&'a Bytes>,
+    ) -> Option<Self> {
+        if !self.has_edits {
+            return None;
+        }
+        let mut logged = self.clone();
+        for (key, part) in &mut logged.operations {
+            if let Some(Part::Edited(value)) = part
+                && !is_own(self.bytes(key))
+                && let Some(base) = base_of(self.bytes(key))
+                && let Some(delta) = crate::delta::encode(base, value)
+            {
+                *part = Some(Part::Delta(delta.into()));
+            }
+        }
+        Some(logged)
+    }
+
     /// Adds a put of a key and a small value that consist of these parts.
     #[inline]
     pub fn put_joined(&mut self, key: [&[u8]; 2], value: [&[u8]; 2]) {
@@ -114,7 +150,7 @@ impl Batch {
     fn bytes<'a>(&'a self, part: &'a Part) -> &'a [u8] {
         match part {
             Part::Joined(range) => self.buffer.get(range.clone()).unwrap_or_default(),
-            Part::Shared(bytes) => bytes,
+            Part::Shared(bytes) | Part::Edited(bytes) | Part::Delta(bytes) => bytes,
         }
     }
 
@@ -159,10 +195,7 @@ impl Batch {
         self.operations.iter().map(|(key, value)| Operation {
             key: self.bytes(key),
             value: value.as_ref().map(|value| self.bytes(value)),
-            shared: match value {
-                Some(Part::Shared(value)) => Some(value),
-                _ => None,
-            },
+            part: value.as_ref(),
         })
     }
 
@@ -202,6 +235,16 @@ impl Batch {
         }
         Ok(())
     }
+}
+
+/// Checks the key that follows `last` in a table.
+pub(super) fn check_table_key(key: &[u8], last: &[u8], range: &Bounds) -> Result<()> {
+    if key <= last || key.len() > KEY_BYTES_MAX || !range.contains(key) {
+        return Err(Error::invalid(
+            "the keys of a table must ascend within its range",
+        ));
+    }
+    Ok(())
 }
 
 /// The error of a write to a range that was dropped.
@@ -371,6 +414,26 @@ impl EngineStats {
     }
 }
 
+/// Writes sorted values into a table, past the log and the memtables. The table enters the engine *below* all other data,
+/// as with `ingest_behind` in RocksDB. So any other value of a key hides that of the table, and so does a delete since the
+/// writer began. An earlier delete may do so. Dropping the writer discards the table.
+pub trait TableWriter: Send + fmt::Debug {
+    /// Adds a key of the writer's range, after all earlier ones.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for any other key, and those of `Engine::apply`. Drop the writer then.
+    fn put(&mut self, key: Bytes, value: Bytes) -> Result<()>;
+
+    /// Whether it is time to finish this table, and to begin the next one.
+    fn is_full(&self) -> bool;
+
+    /// Makes the values visible. They become durable after all earlier batches, and before all later ones.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if a part of the range was dropped, and those of `Engine::apply`. Some values may be visible then.
+    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
+}
+
 /// An ordered key-value store. All methods are thread-safe.
 pub trait Engine: Send + Sync + fmt::Debug {
     /// Returns the value if it is known without disk access.
@@ -404,14 +467,24 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// a crash of the process, unless it is [buffered](Batch::buffered). An empty batch is a barrier: its
     /// number follows every earlier batch.
     ///
-    /// Many puts with ascending keys are *ingested*: they stay together until the flush, which takes less time and
-    /// memory.
-    ///
     /// # Errors
     /// - `StorageFull`: nothing was applied. Reads and batches that free space still work.
     /// - `Io` after a failed write or fsync, `Overloaded` if flushes do not keep up.
     /// - `InvalidArgument` if a key or the batch exceeds its limits, `Closed`.
     fn apply(&self, batch: Batch) -> Result<Lsn>;
+
+    /// Begins a table with keys of a range of user data. `None` if the engine has no tables, or no room for another writer.
+    fn table_writer(&self, _range: Bounds) -> Option<Box<dyn TableWriter>> {
+        None
+    }
+
+    /// Whether nothing in a range would hide the value of a new table: neither a value nor a delete.
+    ///
+    /// # Errors
+    /// The same as for `get`.
+    fn is_unused(&self, range: &Bounds) -> Result<bool> {
+        Ok(self.scan(&range.from, &range.to, 1, 0)?.items.is_empty())
+    }
 
     /// Hands all [buffered](Batch::buffered) batches to the operating system.
     ///

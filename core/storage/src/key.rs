@@ -45,6 +45,19 @@ pub struct Bounds {
 }
 
 impl Bounds {
+    /// The range of a single key.
+    pub(super) fn of_key(key: &[u8]) -> Self {
+        Self {
+            from: Bytes::copy_from_slice(key),
+            to: after(key),
+        }
+    }
+
+    /// Whether two ranges share a key.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.from < other.to && other.from < self.to
+    }
+
     /// Whether the range contains a key.
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         *self.from <= *key && *key < *self.to

@@ -3,6 +3,7 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+pub mod delta;
 pub mod disk;
 pub mod engine;
 pub mod key;
@@ -16,7 +17,7 @@ mod unreadable;
 
 pub use disk::{DiskEngine, DiskSettings};
 pub use engine::{
-    Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage, SmallPage,
+    Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage, SmallPage, TableWriter,
 };
 pub use memory::{MemoryDisk, MemoryEngine};
 pub use merge::{NextKeys, refill};

@@ -2,9 +2,11 @@
 //! outlives its engine. Killing the process loses only buffered batches. A machine crash loses the last batches
 //! since the last sync; a random number from the caller decides how many. The behaviour is deterministic.
 
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::Weak;
 
 use bytes::Bytes;
 
@@ -12,6 +14,8 @@ use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, ScanPage, 
 use super::key::Bounds;
 use super::memory_map::{Map, PendingWrite};
 use crate::SmallPage;
+use crate::engine::TableWriter;
+use crate::engine::check_table_key;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
@@ -23,6 +27,8 @@ const DROPPED_MAX: usize = 64;
 /// Maximum number of unsynced batches. Beyond it the oldest become durable, as an operating system would do.
 const PENDING_MAX: usize = 16_384;
 
+/// The size of a table. It is small, so that simulated copies need several.
+const TABLE_BYTES: usize = 256 << 10;
 /// Caches shrink once this much of the memory is used. A node warns at 80%.
 const CACHED_PERCENT: u64 = 70;
 
@@ -47,6 +53,8 @@ struct State {
     buffered: usize,
     /// The latest dropped ranges, only if `loses_unsynced`.
     dropped: VecDeque<(Lsn, Bounds)>,
+    /// The tables that are being written.
+    tables: Vec<Weak<Mutex<Hidden>>>,
     applied: Lsn,
     /// Incremented when an engine is opened or killed, so that an old engine can no longer access the disk.
     session: u64,
@@ -78,6 +86,7 @@ impl Default for State {
             pending: VecDeque::new(),
             buffered: 0,
             dropped: VecDeque::new(),
+            tables: Vec::new(),
             applied: Lsn(0),
             session: 0,
             held: false,
@@ -110,6 +119,9 @@ impl State {
     fn push(&mut self, change: PendingWrite) -> Lsn {
         self.current.apply(&change);
         if self.loses_unsynced {
+            for hidden in self.tables.iter().filter_map(Weak::upgrade) {
+                hidden.lock().note(&change);
+            }
             if let PendingWrite::Drop(from, to) = &change {
                 let range = Bounds {
                     from: from.clone(),
@@ -202,6 +214,15 @@ impl MemoryDisk {
             loses_unsynced: false,
             ..State::default()
         })))
+    }
+
+    fn of_session(&self, session: u64) -> Result<MutexGuard<'_, State>> {
+        let state = self.0.lock();
+        if state.held && state.session == session {
+            Ok(state)
+        } else {
+            Err(Error::new(ErrorKind::Closed, "the memory engine is closed"))
+        }
     }
 
     /// Limits the memory of the data. Beyond it, the disk is full.
@@ -320,12 +341,7 @@ impl MemoryEngine {
     }
 
     fn state(&self) -> Result<MutexGuard<'_, State>> {
-        let state = self.disk.0.lock();
-        if state.held && state.session == self.session {
-            Ok(state)
-        } else {
-            Err(Error::new(ErrorKind::Closed, "the memory engine is closed"))
-        }
+        self.disk.of_session(self.session)
     }
 
     /// Locks the disk for a write. A full disk has room only for writes that use the reserve.
@@ -367,6 +383,27 @@ impl Engine for MemoryEngine {
         }
         state.check(&batch)?;
         Ok(state.push(PendingWrite::Batch(batch)))
+    }
+
+    fn table_writer(&self, range: Bounds) -> Option<Box<dyn TableWriter>> {
+        // Only a simulated disk has a use for tables.
+        let mut state = self
+            .state()
+            .ok()
+            .filter(|state| state.loses_unsynced && !state.full)?;
+        let hidden = Arc::new(Mutex::new(Hidden {
+            range,
+            keys: BTreeSet::new(),
+        }));
+        state.tables.retain(|table| table.strong_count() > 0);
+        state.tables.push(Arc::downgrade(&hidden));
+        Some(Box::new(SimulatedTable {
+            disk: self.disk.clone(),
+            session: self.session,
+            hidden,
+            values: Vec::new(),
+            bytes: 0,
+        }))
     }
 
     fn write_buffered(&self) -> Result<()> {
@@ -517,6 +554,71 @@ impl Engine for MemoryEngine {
             }
         }
         Ok(())
+    }
+}
+
+/// The keys in the range of a table that were written since it began.
+#[derive(Debug)]
+struct Hidden {
+    range: Bounds,
+    keys: BTreeSet<Bytes>,
+}
+
+impl Hidden {
+    fn note(&mut self, write: &PendingWrite) {
+        if let PendingWrite::Batch(batch) = write {
+            let keys = batch.operations().map(|operation| operation.key);
+            self.keys.extend(
+                keys.filter(|key| self.range.contains(key))
+                    .map(Bytes::copy_from_slice),
+            );
+        }
+    }
+}
+
+#[derive(Debug)]
+struct SimulatedTable {
+    disk: MemoryDisk,
+    session: u64,
+    hidden: Arc<Mutex<Hidden>>,
+    values: Vec<(Bytes, Bytes)>,
+    bytes: usize,
+}
+
+impl TableWriter for SimulatedTable {
+    fn put(&mut self, key: Bytes, value: Bytes) -> Result<()> {
+        let last = self.values.last().map_or(&[][..], |(last, _)| last);
+        check_table_key(&key, last, &self.hidden.lock().range)?;
+        self.bytes += key.len() + value.len();
+        self.values.push((key, value));
+        Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= TABLE_BYTES
+    }
+
+    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let mut state = self.disk.of_session(self.session)?;
+            state.check_disk()?;
+            if state.full {
+                return Err(Error::new(
+                    ErrorKind::StorageFull,
+                    "the memory disk is full",
+                ));
+            }
+            let mut batch = Batch::new();
+            for (key, value) in self.values {
+                if state.current.get(&key).is_none() && !self.hidden.lock().keys.contains(&key) {
+                    batch.put(key, value);
+                }
+            }
+            state.check(&batch)?;
+            state.push(PendingWrite::Batch(batch));
+            state.sync();
+            Ok(())
+        })
     }
 }
 

@@ -1,8 +1,10 @@
 //! Export and import of a bucket as JSON lines, one key per line with its live values, oldest first:
-//! `{"key":"k","values":[{"value":"v","expires":1700000000000}]}`. `key64` and `value64` hold base64 instead.
+//! `{"key":"k","values":[{"value":"v","expires":1700000000000}]}`. `key64` and `value64` hold base64 instead. An import
+//! also accepts `{"key":"k","value":"v"}`.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, BufRead, BufWriter, Read, Write};
 
@@ -10,6 +12,10 @@ use base64::Engine;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use ringkeep_commands::Call;
+use ringkeep_peers::Caller;
+use ringkeep_ring::Kind;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer};
 
@@ -17,6 +23,10 @@ use super::bucket::Bucket;
 use super::entry::{Entry, Value};
 use super::options::ScanOptions;
 use super::options::{Ttl, WriteOptions};
+use crate::batches::Many;
+use crate::bucket::Resolved;
+use crate::many;
+use crate::options::{TimeLimit, expiry};
 use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_commands::collections::is_collection;
@@ -29,6 +39,17 @@ const LINE_BYTES_MAX: usize = 128 << 20;
 const SHORT_LINE_BYTES: usize = 256 << 10;
 /// A text with more control characters is written as base64.
 const ESCAPED_MAX: usize = 4_096;
+
+/// An import writes this many lines at a time, or this many bytes.
+const CHUNK_LINES: usize = 8_192;
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// A line of an import.
+struct Parsed {
+    number: u64,
+    key: Bytes,
+    values: Vec<Value>,
+}
 
 /// Result of an import.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -46,7 +67,10 @@ pub struct Imported {
 struct Line {
     key: Option<Text>,
     key64: Option<Text>,
-    values: Vec<LineValue>,
+    values: Option<Vec<LineValue>>,
+    value: Option<Text>,
+    value64: Option<Text>,
+    expires: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -118,14 +142,15 @@ impl Bucket {
     /// without an expiry time never expire. `advance` receives the number of keys so far.
     ///
     /// # Errors
-    /// `InvalidArgument` with the number of a malformed line, `Io`, or as for a put. Earlier lines are kept.
+    /// `InvalidArgument` with the number of a malformed line, `Io`, or as for a put. Earlier lines are kept,
+    /// and some later ones may be.
     pub async fn import(
         &self,
         input: &mut (dyn BufRead + Send),
         advance: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<Imported> {
         let mut imported = Imported::default();
-        let mut resolver = None;
+
         // Expiry is judged by the clock of the members. That of a client may be wrong.
         let cluster_ms = self
             .store
@@ -134,57 +159,133 @@ impl Bucket {
             .await?
             .time_ms;
         let read_at = self.env().now();
-        for number in 1_u64.. {
-            let at = |error: Error| at_line(number, error);
-            let Some(line) = next_line(input).map_err(at)? else {
-                break;
-            };
-            if line.iter().all(u8::is_ascii_whitespace) {
-                continue;
-            }
-            let (key, values) = parse(&line).map_err(at)?;
-            let mut held = Vec::new();
-            if resolver != Some(Resolver::Lww) {
-                let entry = self.read(key.clone()).await.map_err(at)?;
-                resolver = Some(entry.resolver);
-                if entry.resolver == Resolver::Siblings {
-                    held = entry.siblings;
-                }
-            }
+        let mut number = 0;
+        loop {
+            let mut lines = Vec::new();
+            let has_more = read_chunk(input, &mut number, &mut lines);
             let passed = self.env().now().saturating_duration_since(read_at);
             let now =
                 cluster_ms.saturating_add(u64::try_from(passed.as_millis()).unwrap_or(u64::MAX));
-            let mut written = 0;
-            for Value {
-                bytes: value,
-                expires,
-            } in values
-            {
-                if held.iter().any(|held| held.bytes == value) {
-                    continue;
-                }
-                if expires.is_some_and(|expires| expires <= now) {
-                    imported.expired += 1;
-                    continue;
-                }
-                let ttl = Some(expires.map_or(Ttl::Never, Ttl::At));
-                self.put(key.clone(), value)
-                    .options(WriteOptions {
-                        ttl,
-                        ..WriteOptions::default()
-                    })
-                    .await
-                    .map_err(at)?;
-                written += 1;
+            for line in &mut lines {
+                let expired = line.values.extract_if(.., |value| {
+                    value.expires.is_some_and(|expires| expires <= now)
+                });
+                imported.expired += expired.count() as u64;
             }
-            imported.values += written;
-            if written > 0 {
-                imported.keys += 1;
+            for written in self.import_chunk(lines).await? {
+                imported.values += written as u64;
+                imported.keys += u64::from(written > 0);
+                advance(imported.keys);
             }
-            advance(imported.keys);
+            if !has_more? {
+                return Ok(imported);
+            }
         }
-        Ok(imported)
     }
+
+    /// Returns the number of written values for each line.
+    async fn import_chunk(&self, lines: Vec<Parsed>) -> Result<Vec<usize>> {
+        let resolved = self.resolve_or_wait(self.deadline(None)?).await?;
+        if resolved.kind == Kind::Strong {
+            return self.import_strong(&resolved, &lines).await;
+        }
+        let has_siblings = resolved
+            .settings()
+            .is_none_or(|settings| settings.resolver == Resolver::Siblings);
+        let mut written = Vec::new();
+        let mut lines = lines.into_iter().peekable();
+        while lines.peek().is_some() {
+            // Lines with the same key keep their order.
+            let mut keys = BTreeSet::new();
+            let distinct: Vec<_> =
+                std::iter::from_fn(|| lines.next_if(|line| keys.insert(line.key.clone())))
+                    .collect();
+            let mut writes = stream::iter(distinct)
+                .map(|line| self.import_eventual(line, has_siblings))
+                .buffered(many::CONCURRENCY);
+            while let Some(count) = writes.next().await {
+                written.push(count?);
+            }
+        }
+        Ok(written)
+    }
+
+    async fn import_strong(&self, resolved: &Resolved, lines: &[Parsed]) -> Result<Vec<usize>> {
+        let mut calls = Vec::new();
+        let mut numbers = Vec::new();
+        for line in lines {
+            for value in &line.values {
+                let put = Call::put(
+                    line.key.clone(),
+                    value.bytes.clone(),
+                    expiry(Some(ttl_of(value))),
+                );
+                calls.push(resolved.sparing_collections(put));
+                numbers.push(line.number);
+            }
+        }
+        let many = Many {
+            limit: TimeLimit(None),
+            caller: Caller::Thread,
+            stale: false,
+        };
+        let calls = calls.into_iter().collect();
+        for (result, number) in self
+            .run_each(resolved, &calls, many)
+            .await
+            .into_iter()
+            .zip(numbers)
+        {
+            result.map_err(|error| at_line(number, error))?;
+        }
+        Ok(lines.iter().map(|line| line.values.len()).collect())
+    }
+
+    async fn import_eventual(&self, mut line: Parsed, has_siblings: bool) -> Result<usize> {
+        let at = |error: Error| at_line(line.number, error);
+        if has_siblings {
+            let held = self.read(line.key.clone()).await.map_err(at)?.siblings;
+            line.values
+                .retain(|value| held.iter().all(|held| held.bytes != value.bytes));
+        }
+        for value in &line.values {
+            let options = WriteOptions {
+                ttl: Some(ttl_of(value)),
+                ..WriteOptions::default()
+            };
+            self.put(line.key.clone(), value.bytes.clone())
+                .options(options)
+                .await
+                .map_err(at)?;
+        }
+        Ok(line.values.len())
+    }
+}
+
+/// Reads some lines, and counts them in `number`. Returns whether more may follow. The lines before an error stay.
+fn read_chunk(input: &mut dyn BufRead, number: &mut u64, lines: &mut Vec<Parsed>) -> Result<bool> {
+    let mut bytes = 0;
+    while lines.len() < CHUNK_LINES && bytes < CHUNK_BYTES {
+        *number += 1;
+        let at = |error: Error| at_line(*number, error);
+        let Some(line) = next_line(input).map_err(at)? else {
+            return Ok(false);
+        };
+        bytes += line.len();
+        if !line.iter().all(u8::is_ascii_whitespace) {
+            let (key, values) = parse(&line).map_err(at)?;
+            lines.push(Parsed {
+                number: *number,
+                key,
+                values,
+            });
+        }
+    }
+    Ok(true)
+}
+
+pub(crate) fn ttl_of(value: &Value) -> Ttl {
+    value.expires.map_or(Ttl::Never, Ttl::At)
 }
 
 /// The values of an entry that belong into an export. Siblings that `lww` hides do not, because the bucket of the
@@ -283,10 +384,28 @@ pub(crate) fn parse(line: &[u8]) -> Result<(Bytes, Vec<Value>)> {
             expires: one.expires,
         })
     };
-    Ok((
-        key,
-        line.values.into_iter().map(value).collect::<Result<_>>()?,
-    ))
+    let only = LineValue {
+        value: line.value,
+        value64: line.value64,
+        expires: line.expires,
+    };
+    let values = match (line.values, only) {
+        (
+            Some(values),
+            LineValue {
+                value: None,
+                value64: None,
+                expires: None,
+            },
+        ) => values,
+        (Some(_), _) => {
+            return Err(Error::invalid(
+                "give either values, or one value with its expiry",
+            ));
+        }
+        (None, only) => vec![only],
+    };
+    Ok((key, values.into_iter().map(value).collect::<Result<_>>()?))
 }
 
 fn bytes_of(what: &str, text: Option<Text>, base64: Option<Text>) -> Result<Bytes> {

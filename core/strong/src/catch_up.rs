@@ -195,14 +195,14 @@ impl Source<'_> {
 }
 
 impl Builder<'_> {
-    /// Adds a record if it fits.
-    fn add(&mut self, record: (Bytes, Option<Bytes>)) -> bool {
-        let fits = self.records.is_empty() || self.bytes + bytes_of(&record) <= self.bytes_max;
-        if fits {
-            self.bytes += bytes_of(&record);
-            self.records.push(record);
+    /// Adds a record. Returns its key if it does not fit.
+    fn add(&mut self, record: (Bytes, Option<Bytes>)) -> Result<(), Bytes> {
+        if !self.records.is_empty() && self.bytes + bytes_of(&record) > self.bytes_max {
+            return Err(record.0);
         }
-        fits
+        self.bytes += bytes_of(&record);
+        self.records.push(record);
+        Ok(())
     }
 
     /// Adds the keys of a range that have changed since a position. Returns where the page ends, if in this range.
@@ -218,10 +218,7 @@ impl Builder<'_> {
         let mut listed = Vec::new();
         let mut stop = None;
         let mut enough = self.bytes_max;
-        // An empty replica gains nothing from getting everything at once, unless requests wait for it.
-        if since == Position::default() && self.page_bytes == PAGE_BYTES {
-            enough = self.bytes + self.page_bytes;
-        }
+
         if state.backlog.since(since).is_none() {
             let prefix = keys::changed(id, state.hard_state.generation, &[]);
             (listed, stop) = scan(&prefix, range, self.page_bytes, engine)?;
@@ -245,7 +242,7 @@ impl Builder<'_> {
         };
         let in_range: BTreeSet<_> = changed_keys.filter(|key| range.contains(key)).collect();
         for key in in_range {
-            if self.bytes >= enough || !self.add(self.source.read(key)?) {
+            if self.bytes >= enough || self.add(self.source.read(key)?).is_err() {
                 return Ok(Some(Bytes::copy_from_slice(key)));
             }
         }
@@ -287,14 +284,18 @@ impl Builder<'_> {
                 .remove(key)
                 .is_none_or(|hash| hash != xxh3_64(record))
         };
-        let mut different: BTreeMap<_, _> = own
+        let mut different: Vec<_> = own
             .into_iter()
             .filter(differs)
             .map(|(key, record)| (key, Some(record)))
-            .collect_map();
-        different.extend(theirs.into_keys().map(|key| (key, None)));
-        for (key, record) in different {
-            if !self.add((key.clone(), record)) {
+            .collect();
+        if !theirs.is_empty() {
+            different.extend(theirs.into_keys().map(|key| (key, None)));
+            different.sort();
+        }
+        self.records.reserve(different.len());
+        for record in different {
+            if let Err(key) = self.add(record) {
                 return Ok(Some(key));
             }
         }

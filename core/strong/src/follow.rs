@@ -10,11 +10,13 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_base::settings::Durability;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
+use tokio::sync::oneshot;
 
 use super::StrongDeps;
 use super::replicas::LocalReplicas;
 use super::shard::{Answer, Shard, State};
 use crate::committed::Commits;
+use crate::shard::Table;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::sync::MutexGuard;
 use ringkeep_peers::current;
@@ -33,6 +35,8 @@ struct Applied {
     synced: Option<Lsn>,
     /// Whether the disk is full. Each update then needs a write of its own, because some are still stored.
     is_full: bool,
+    /// Wait until the engine has these tables.
+    tables: Vec<oneshot::Receiver<Result<()>>>,
 }
 
 /// Updates that share the next write. Their shards stay locked until then.
@@ -144,7 +148,7 @@ impl Receiver {
         let unsynced = self.unsynced(applied.stored, applied.synced);
         if paced_since.is_none() {
             self.deps.throttle.note_request();
-            if unsynced.is_none() {
+            if unsynced.is_none() && applied.tables.is_empty() {
                 return Ok(Updating::Done(applied.answers));
             }
         }
@@ -152,6 +156,11 @@ impl Receiver {
         Ok(Updating::Waits(Box::pin(async move {
             if let Some(began) = paced_since {
                 deps.throttle.rest(began).await;
+            }
+            for added in applied.tables {
+                added
+                    .await
+                    .map_err(|_| Error::new(ErrorKind::Closed, "the node is closed"))??;
             }
             if let Some(lsn) = unsynced {
                 deps.engine().synced(lsn).await?;
@@ -228,6 +237,17 @@ impl Receiver {
         }
     }
 
+    /// Adds a table in a task, because the request may be canceled.
+    fn add_table(&self, shard: &Arc<Shard>, table: Box<Table>) -> oneshot::Receiver<Result<()>> {
+        let (sender, receiver) = oneshot::channel();
+        let shard = Arc::clone(shard);
+        let deps = Arc::clone(&self.deps);
+        self.deps.env.spawn(async move {
+            let _canceled = sender.send(shard.add_table(table, deps.engine()).await);
+        });
+        receiver
+    }
+
     fn apply_one<'a>(
         &self,
         shard: &'a Arc<Shard>,
@@ -261,11 +281,7 @@ impl Receiver {
             // The updates of other shards must not wait for this one.
             Err(error) if error.kind() == ErrorKind::StorageFull && update.page.is_none() => {
                 applied.is_full = true;
-                Answer {
-                    value: Updated::Full,
-                    stored: None,
-                    synced: None,
-                }
+                Answer::now(Updated::Full)
             }
             answer => answer?,
         };
@@ -276,6 +292,9 @@ impl Receiver {
         }
         applied.stored = applied.stored.max(answer.stored);
         applied.synced = applied.synced.max(answer.synced);
+        applied
+            .tables
+            .extend(answer.table.map(|table| self.add_table(shard, table)));
         applied.answers.push(answer.value);
         group.first = applied.answers.len();
         Ok(())

@@ -9,12 +9,14 @@ use std::cell::Cell;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
+use ringkeep_commands::Inner;
 use smallvec::SmallVec;
 
 use super::backlog;
 use super::execute::Page;
 use super::record::Record;
 use super::sweep::first_check_ms;
+use crate::deltas;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_ring::shard::{ReplicaState, ShardId, Term};
@@ -119,10 +121,18 @@ pub(crate) fn put_record(
     engine: &dyn Engine,
 ) {
     let prefix = prefix(shard, generation, RECORDS);
+    let change = |batch: &mut Batch, record| match record {
+        Some(record) if deltas::suits(user, &record) => batch.edit([&prefix, user], record),
+        record => batch.change_joined([&prefix, user], record),
+    };
+    // Pages never expire.
+    if Inner::Page.has(user) {
+        return change(batch, record);
+    }
     if !has_expiries.get() && !is_inner(user) {
         match record {
             Some(record) if Record::is_plain(&record) => {
-                return batch.change_joined([&prefix, user], Some(record));
+                return change(batch, Some(record));
             }
             Some(_) => has_expiries.set(true),
             None => {}
@@ -145,7 +155,27 @@ pub(crate) fn put_record(
     if let Some(new_ms) = new_ms {
         put_expiry(batch, new_ms, shard, user);
     }
-    batch.change_joined([&prefix, user], record);
+    change(batch, record);
+}
+
+/// Adds only the entry in the index by time, for the first record of a key.
+pub(crate) fn index_record(
+    batch: &mut Batch,
+    shard: ShardId,
+    has_expiries: &Cell<bool>,
+    user: &[u8],
+    record: &Bytes,
+) {
+    if Record::is_plain(record) && !is_inner(user) {
+        return;
+    }
+    has_expiries.set(true);
+    if let Some(at_ms) = Record::decode(record)
+        .ok()
+        .and_then(|record| first_check_ms(user, &record))
+    {
+        put_expiry(batch, at_ms, shard, user);
+    }
 }
 
 /// Adds an entry of the index by time to an engine batch. All shards share the index.
@@ -203,13 +233,21 @@ pub(crate) fn put_entry(
     number: u64,
     info: &BatchInfo,
 ) {
-    batch.put_joined(
-        [
-            &prefix(shard, generation, BACKLOG),
-            &backlog::slot(number).to_be_bytes(),
-        ],
-        [&number.to_le_bytes(), info.encoded()],
-    );
+    let key: [&[u8]; 2] = [
+        &prefix(shard, generation, BACKLOG),
+        &backlog::slot(number).to_be_bytes(),
+    ];
+    let value = [&number.to_le_bytes(), info.encoded()];
+    // The entry that it replaces probably names pages of the same collection.
+    if info
+        .keys()
+        .nth(1)
+        .is_some_and(|second| Inner::Page.has(second))
+    {
+        batch.edit(key, value.concat().into());
+    } else {
+        batch.put_joined(key, value);
+    }
 }
 
 /// The user's key within the engine key of a record.

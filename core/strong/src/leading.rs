@@ -20,6 +20,7 @@ use super::catch_up::PAGE_BYTES;
 use super::channel::Lane;
 use super::leases::Holders;
 use super::replicate::bytes_of;
+use crate::deltas::Bases;
 use crate::settlement::Waiter;
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
@@ -68,6 +69,7 @@ pub struct Leading {
     uncommitted: VecDeque<(Time, Records)>,
     /// The memory of some of these records.
     shares: Vec<(Time, Share)>,
+    pub(crate) bases: Bases,
     milestones: Milestones,
     /// When a follower that commits depend on has last stored a page.
     pub(crate) advanced: Option<tokio::time::Instant>,
@@ -260,6 +262,7 @@ impl Leading {
             learners,
             uncommitted: VecDeque::new(),
             shares: Vec::new(),
+            bases: Bases::default(),
             milestones: Milestones {
                 previous: Time(0),
                 latest: Time(0),
@@ -733,6 +736,17 @@ impl Leading {
         let confirmed = self.confirmed;
         self.committed = committed;
         self.shares.retain(|(version, _)| *version > committed);
+        if !self.bases.is_empty() {
+            let in_sync = self
+                .followers
+                .iter()
+                .filter(|follower| follower.is_in_sync());
+            self.bases.release(
+                in_sync
+                    .map(|follower| follower.position.version)
+                    .fold(committed, Time::min),
+            );
+        }
         while self
             .uncommitted
             .front()

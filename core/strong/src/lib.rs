@@ -36,6 +36,7 @@ mod channel;
 mod committed;
 pub mod consensus;
 mod deferred;
+mod deltas;
 mod elect;
 mod engine;
 mod execute;

@@ -45,6 +45,8 @@ pub(crate) struct Record {
 const PLAIN: u8 = 0;
 const EXPIRES: u8 = 1;
 const COUNTS_DOWN: u8 = 2;
+/// Only in updates: a delta follows instead.
+pub(crate) const DELTA: u8 = 3;
 
 impl Record {
     pub(crate) fn encoded_len(&self) -> usize {
@@ -107,6 +109,14 @@ impl Record {
     /// Whether an encoded record has no expiry.
     pub(crate) fn is_plain(bytes: &[u8]) -> bool {
         bytes.first() == Some(&PLAIN)
+    }
+
+    /// Whether an encoded record is the head of a collection.
+    pub(crate) fn is_head(bytes: &[u8]) -> bool {
+        let start = if Self::is_plain(bytes) { 9 } else { 17 };
+        bytes
+            .get(start..)
+            .is_some_and(ringkeep_commands::collections::is_collection)
     }
 
     /// Like `decode`. It saves the allocation that sharing the input costs.

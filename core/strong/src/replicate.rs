@@ -487,6 +487,7 @@ impl Replicator {
         // Each stored page but the last leaves the follower with at least two sections.
         let has_one_section =
             matches!(&follower.mode, Mode::CatchingUp(progress) if progress.sections.len() == 1);
+        let has_bases = follower.is_in_sync() && follower.diverged.is_empty();
         let source = Source {
             id: shard.id,
             state,
@@ -498,7 +499,7 @@ impl Replicator {
             position,
             page,
             batches,
-            records,
+            mut records,
         }) = source.next(node)?
         else {
             if let Some(follower) = state
@@ -512,6 +513,9 @@ impl Replicator {
                 .push(Arc::clone(shard), term);
             return Ok(None);
         };
+        if has_bases && let Some(leading) = &state.leading {
+            leading.bases.encode(since.version, &mut records);
+        }
         let version = position.version;
         let latest = position == latest;
         let replicated = state.replicated;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use ringkeep_storage::Cached;
 use smallvec::SmallVec;
 
 use super::backlog::{self, Backlog};
@@ -21,6 +22,7 @@ use super::outcomes::{Outcomes, ShardOutcomes};
 use super::record::Record;
 use crate::committed::Commits;
 use crate::consensus::Standing;
+use crate::deltas;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted;
@@ -31,7 +33,11 @@ use ringkeep_storage::key::after;
 use ringkeep_wire::strong::{Ballot, BatchInfo, Section, Update, Updated, Vote};
 
 mod catching_up;
+mod copying;
 mod following;
+
+use copying::Copying;
+pub(crate) use copying::Table;
 
 /// The records of a batch share a buffer if their values have at most this size.
 const SHARED_RECORD_BYTES_MAX: usize = 16 << 10;
@@ -71,6 +77,7 @@ pub(crate) struct State {
     sections: Vec<Section>,
     reported: Option<catching_up::Reported>,
     sweeps: catching_up::Sweeps,
+    copying: Copying,
     /// The locks that this leader knows, each with the uptime in milliseconds of its next checkpoint.
     pub(crate) checkpoints: BTreeMap<Bytes, u64>,
     /// The engine batch with the last promised term. Answers wait until it is on disk.
@@ -89,14 +96,17 @@ pub(crate) struct Answer<T> {
     pub(crate) stored: Option<Lsn>,
     /// Always wait until this batch is on disk: it contains a promised term or a page of a catch-up.
     pub(crate) synced: Option<Lsn>,
+    /// Pass this to `Shard::add_table`, and wait for that.
+    pub(crate) table: Option<Box<Table>>,
 }
 
 impl<T> Answer<T> {
-    fn now(value: T) -> Self {
+    pub(crate) fn now(value: T) -> Self {
         Self {
             value,
             stored: None,
             synced: None,
+            table: None,
         }
     }
 }
@@ -140,6 +150,7 @@ impl Shard {
             has_expiries: Cell::new(false),
             reported: None,
             sweeps: catching_up::Sweeps::default(),
+            copying: Copying::No,
             checkpoints: BTreeMap::new(),
             term_lsn: None,
             written: None,
@@ -185,6 +196,7 @@ impl Shard {
     pub(crate) fn end(&self) {
         let mut state = self.state.lock();
         state.dropped = true;
+        state.copying = Copying::No;
         state.backlog.unarchived.clear();
         state.leading = None;
     }
@@ -298,7 +310,14 @@ impl Shard {
         if let Some(page) = &update.page {
             let value = state.catch_up(self.id, update, page, engine)?;
             state.is_current |= value == Updated::Done;
-            // Pages wait for the disk, so that a slow disk slows down the catch-up instead of other writes.
+            if state.copying.table().is_some() {
+                return Ok(Answer {
+                    synced: state.term_lsn,
+                    table: state.take_finished_table(page),
+                    ..Answer::now(value)
+                });
+            }
+            // Other pages wait for the disk, so that a slow disk slows down the catch-up instead of other writes.
             let written = if update.records.is_empty() {
                 None
             } else {
@@ -308,6 +327,7 @@ impl Shard {
                 value,
                 stored: state.written,
                 synced: state.term_lsn.max(written),
+                table: None,
             });
         }
         let value = state.follow(self.id, update, engine)?;
@@ -322,6 +342,7 @@ impl Shard {
             value,
             stored: state.written,
             synced: state.term_lsn,
+            table: None,
         })
     }
 
@@ -342,6 +363,7 @@ impl Shard {
         if replica_state == ReplicaState::Incomplete {
             state.sections = Vec::new();
             state.reported = None;
+            drop(state.copying.take_table(Copying::No));
             batch.delete(keys::sections(self.id, state.hard_state.generation));
         }
         engine.apply(batch)
@@ -412,6 +434,16 @@ impl State {
             });
             if has_followers {
                 records.push((key.clone(), record.clone()));
+            }
+            if has_followers
+                && record
+                    .as_ref()
+                    .is_some_and(|record| deltas::suits(key, record))
+                && let Cached::Hit(Some(base)) =
+                    engine.get_cached(&keys::lookup(id, generation, key))
+                && let Some(leading) = &mut self.leading
+            {
+                leading.bases.keep(info.position().version, key, base);
             }
             keys::put_record(
                 &mut batch,

@@ -190,7 +190,8 @@ impl Sweeper {
         let mut state = shard.as_ref().ok().and_then(|shard| shard.writable().ok());
         let locked = state.as_mut();
         let next_ms = match locked.map(|state| (state.read(id, &key, self.deps.engine()), state)) {
-            Some((Ok(None), _)) => None,
+            // The record may be in a table that the engine does not have yet.
+            Some((Ok(None), state)) => state.is_partial().then_some(now_ms + RECHECK_MS_MIN),
             Some((Ok(Some(record)), state)) => {
                 swept.bytes += record.value.len();
                 let next_ms = next_check_ms(&key, &record, due_ms, now_ms);

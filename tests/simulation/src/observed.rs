@@ -16,7 +16,9 @@ use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::{Clock, Collect, collectable, decode};
 use ringkeep_ring::Topology;
+use ringkeep_storage::TableWriter;
 use ringkeep_storage::engine::{HANG_TIMEOUT, Lost, Older};
+use ringkeep_storage::key::Bounds;
 use ringkeep_storage::key::{DATA, meta_key, split_data_key};
 use ringkeep_storage::{
     Batch, Cached, Engine, EngineStats, Lsn, MemoryEngine, Opening, Operation, ScanPage,
@@ -198,6 +200,14 @@ impl Engine for Observed {
         Ok(lsn)
     }
 
+    fn table_writer(&self, range: Bounds) -> Option<Box<dyn TableWriter>> {
+        Some(Box::new(SlowTable {
+            inner: self.inner.table_writer(range)?,
+            faults: Arc::clone(&self.faults),
+            bytes: 0,
+        }))
+    }
+
     fn write_buffered(&self) -> Result<()> {
         self.inner.write_buffered()
     }
@@ -286,5 +296,35 @@ impl Engine for Observed {
 
     fn close(&self) -> Result<()> {
         self.inner.close()
+    }
+}
+
+/// A table that is added after an fsync.
+#[derive(Debug)]
+struct SlowTable {
+    inner: Box<dyn TableWriter>,
+    faults: Arc<DiskFaults>,
+    bytes: usize,
+}
+
+impl TableWriter for SlowTable {
+    fn put(&mut self, key: Bytes, value: Bytes) -> Result<()> {
+        self.bytes += key.len() + value.len();
+        self.inner.put(key, value)
+    }
+
+    fn is_full(&self) -> bool {
+        self.inner.is_full()
+    }
+
+    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "the runtime of a run has simulated time"
+            )]
+            tokio::time::sleep(self.faults.sync_takes(self.bytes as u64).min(HANG_TIMEOUT)).await;
+            self.inner.finish().await
+        })
     }
 }

@@ -208,8 +208,7 @@ impl Exchange {
                     self.bucket_by_trees(pair, our, their, exchanged).await?
                 }
                 (None, _) => {
-                    self.pull_pages(partition, peer, Some(bucket), exchanged)
-                        .await?;
+                    self.pull_pages(partition, peer, bucket, exchanged).await?;
                     true
                 }
                 (Some(_), None) => {

@@ -391,9 +391,7 @@ impl Rebalance {
         if compares {
             exchanged.add(self.exchange.run(partition, owner).await?);
         } else {
-            self.exchange
-                .pull_pages(partition, owner, None, &mut exchanged)
-                .await?;
+            self.exchange.copy(partition, owner, &mut exchanged).await?;
         }
         self.progress.lock().pulled.insert(partition, since);
         Ok(exchanged)

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::exchange::{Exchange, Exchanged, Position, RECORD_BYTES_MIN};
 use super::ingest::{Batcher, Delivery, LOOKUPS_MAX};
+use crate::replica::Table;
 use crate::replica::merkle::Region;
 use crate::replica::{CopyId, PendingFetch};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -187,8 +188,35 @@ impl Exchange {
             exchanged.pulled += items.len() as u64;
             // Between data centres only the next request waits. If merging waited, the fetched records would
             // become stale.
-            let _before_the_next = self.spend_with(peer, cost_of(&batch));
+            let _before_the_next = self.spend_with(peer, cost_of(&batch.records));
         }
+        Ok(())
+    }
+
+    /// Like `merge_all`, into a table.
+    pub(super) async fn extend_table(
+        &self,
+        table: &mut Table,
+        peer: NodeNumber,
+        items: &[PageItem],
+        pending: &PendingFetch<'_>,
+        exchanged: &mut Exchanged,
+    ) -> Result<()> {
+        let began = self.context.env.now();
+        let records: Vec<_> = items
+            .iter()
+            .map(|item| (item.key.clone(), item.content.clone()))
+            .collect();
+        let _before_the_next = self.spend_with(peer, cost_of(&records));
+        if !self
+            .context
+            .replica
+            .extend_table(table, records, pending.since())?
+        {
+            return Err(too_slow(peer));
+        }
+        exchanged.pulled += items.len() as u64;
+        self.rest(began).await;
         Ok(())
     }
 
@@ -204,7 +232,7 @@ impl Exchange {
         let mut heard = Time::default();
         let mut is_repeated = false;
         while let Some((batch, rest)) = self.read_batch(copy, keys, heard).await? {
-            let cost = cost_of(&batch);
+            let cost = cost_of(&batch.records);
             exchanged.bytes += batch
                 .records
                 .iter()
@@ -277,9 +305,8 @@ fn route(partition: PartitionId, bucket: BucketId, epoch: Epoch) -> Route {
 }
 
 /// The bytes that a batch counts for in the rate limit between data centres.
-fn cost_of(batch: &Ingest) -> usize {
-    batch
-        .records
+fn cost_of(records: &[(Bytes, Bytes)]) -> usize {
+    records
         .iter()
         .map(|(key, record)| (key.len() + record.len()).max(RECORD_BYTES_MIN))
         .sum()

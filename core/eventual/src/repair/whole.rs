@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::exchange::{Exchange, Exchanged, Position};
+use crate::replica::PendingFetch;
+use crate::replica::Table;
 use crate::replica::{CopyId, PageQuery};
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -22,8 +24,89 @@ const PAGE_ITEMS: u32 = 256;
 /// Most bytes per page: enough to make the round trip worthwhile, few enough not to delay other requests.
 const PAGE_BYTES: u32 = 128 << 10;
 
+/// The records of a peer's page that this node owns.
+struct PulledPage<'a> {
+    items: Vec<PageItem>,
+    /// Its last position, if more follow.
+    last: Option<Position>,
+    pending: PendingFetch<'a>,
+}
+
 impl Exchange {
-    /// Pulls and merges a peer's records of a partition that this node owns: those of one bucket, or of all.
+    /// Copies a partition of which this node has little or nothing. Only one call for a partition may run at a time.
+    ///
+    /// # Errors
+    /// The error of the first request that failed. Records that were stored before it stay.
+    pub(super) async fn copy(
+        &self,
+        partition: PartitionId,
+        peer: NodeNumber,
+        exchanged: &mut Exchanged,
+    ) -> Result<()> {
+        let pulled = self.pull_tables(partition, peer, exchanged).await;
+        let has_tables = self.context.replica.end_tables(partition);
+        pulled?;
+        if has_tables {
+            exchanged.add(self.run(partition, peer).await?);
+        }
+        Ok(())
+    }
+
+    async fn pull_tables(
+        &self,
+        partition: PartitionId,
+        peer: NodeNumber,
+        exchanged: &mut Exchanged,
+    ) -> Result<()> {
+        let replica = &self.context.replica;
+        let mut table = None::<Table>;
+        let mut after = None;
+        loop {
+            let PulledPage {
+                items,
+                last,
+                pending,
+            } = self
+                .pull_page(partition, peer, None, after, exchanged)
+                .await?;
+            for items in items.chunk_by(|a, b| a.bucket == b.bucket) {
+                let Some(first) = items.first() else { continue };
+                let goes_on = last
+                    .as_ref()
+                    .is_some_and(|(bucket, _)| *bucket == first.bucket);
+                if table.is_none() && goes_on {
+                    table = replica.begin_table(partition, first.bucket);
+                }
+                match &mut table {
+                    Some(table) if table.bucket == first.bucket => {
+                        self.extend_table(table, peer, items, &pending, exchanged)
+                            .await?;
+                    }
+                    _ => {
+                        self.merge_all(partition, peer, items, &pending, exchanged)
+                            .await?;
+                    }
+                }
+            }
+            // Only between pages, because a page would become stale meanwhile.
+            drop(pending);
+            let has_ended = |table: &mut Table| {
+                table.writer.is_full()
+                    || last
+                        .as_ref()
+                        .is_none_or(|(bucket, _)| *bucket != table.bucket)
+            };
+            if let Some(table) = table.take_if(has_ended) {
+                table.writer.finish().await?;
+            }
+            if last.is_none() {
+                return Ok(());
+            }
+            after = last;
+        }
+    }
+
+    /// Pulls and merges a peer's records of one bucket in a partition that this node owns.
     ///
     /// # Errors
     /// The error of the first request that failed. Records merged before it stay merged.
@@ -31,31 +114,18 @@ impl Exchange {
         &self,
         partition: PartitionId,
         peer: NodeNumber,
-        bucket: Option<BucketId>,
+        bucket: BucketId,
         exchanged: &mut Exchanged,
     ) -> Result<()> {
-        let mut after: Option<Position> = None;
+        let mut after = None;
         loop {
-            let topology = self.topology()?;
-            // Spends nothing, but waits for the bytes that `merge_all` has counted.
-            self.wait_for_rate_limit(peer, 0).await;
-            let pending = self
-                .context
-                .replica
-                .locks
-                .begin_fetches(self.context.replica.clock.now());
-            let request = PageRequest {
-                bucket,
-                records: true,
-                ..page_request(&topology, partition, after.as_ref())
-            };
-            let (mut items, last) = self.ask_page(peer, request, exchanged).await?;
-            exchanged.compared += items.len() as u64;
-            let owned = self.shared(&topology, partition, self.context.replica.number());
-            items.retain(|item| {
-                owned.contains(&item.bucket)
-                    && topology.partition_of(item.bucket, &item.key) == partition
-            });
+            let PulledPage {
+                items,
+                last,
+                pending,
+            } = self
+                .pull_page(partition, peer, Some(bucket), after, exchanged)
+                .await?;
             self.merge_all(partition, peer, &items, &pending, exchanged)
                 .await?;
             if last.is_none() {
@@ -63,6 +133,42 @@ impl Exchange {
             }
             after = last;
         }
+    }
+
+    /// Pulls the records after a position: those of one bucket, or of all.
+    async fn pull_page(
+        &self,
+        partition: PartitionId,
+        peer: NodeNumber,
+        bucket: Option<BucketId>,
+        after: Option<Position>,
+        exchanged: &mut Exchanged,
+    ) -> Result<PulledPage<'_>> {
+        let topology = self.topology()?;
+        // Spends nothing, but waits for the bytes of the last page.
+        self.wait_for_rate_limit(peer, 0).await;
+        let pending = self
+            .context
+            .replica
+            .locks
+            .begin_fetches(self.context.replica.clock.now());
+        let request = PageRequest {
+            bucket,
+            records: true,
+            ..page_request(&topology, partition, after.as_ref())
+        };
+        let (mut items, last) = self.ask_page(peer, request, exchanged).await?;
+        exchanged.compared += items.len() as u64;
+        let owned = self.shared(&topology, partition, self.context.replica.number());
+        items.retain(|item| {
+            owned.contains(&item.bucket)
+                && topology.partition_of(item.bucket, &item.key) == partition
+        });
+        Ok(PulledPage {
+            items,
+            last,
+            pending,
+        })
     }
 
     /// Sends a copy of this node, or one bucket of it, to an owner. Records that the owner has are skipped. On

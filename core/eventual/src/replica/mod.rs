@@ -19,6 +19,7 @@ mod retired;
 mod sibling_stats;
 mod store;
 mod stored_trees;
+mod table;
 mod trees;
 mod unsynced;
 
@@ -32,4 +33,5 @@ pub use mint::{Basis, Mint, Minted, Refusal};
 pub use page::{CopySet, PageQuery, RegionPage, ReplicaItem, ReplicaPage};
 pub use sibling_stats::SiblingStats;
 pub use store::{Limits, Merged, Replica};
+pub(crate) use table::Table;
 pub use trees::TreeSummary;

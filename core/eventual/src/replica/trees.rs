@@ -63,6 +63,8 @@ struct State {
     /// `None` if the trees are unknown.
     ready: Option<Forest>,
     build: Option<Build>,
+    /// Whether the copy is getting tables, whose records the trees lack.
+    lacks_tables: bool,
     checkpoints: Checkpoints,
 }
 
@@ -182,6 +184,36 @@ impl Trees {
         }
     }
 
+    /// Notes that records will enter a copy past its trees. These are not stored until `end_tables` has discarded them.
+    pub(super) fn begin_tables(
+        &self,
+        partition: PartitionId,
+        generation: CopyNumber,
+    ) -> Result<()> {
+        let _entered = self.enter(partition)?;
+        if let Some(slot) = self.slot(partition) {
+            let mut state = slot.state.lock();
+            state.meet(generation);
+            state.lacks_tables = true;
+        }
+        Ok(())
+    }
+
+    /// Returns false if the copy has got no table.
+    pub(super) fn end_tables(&self, partition: PartitionId) -> bool {
+        let Some(slot) = self.slot(partition) else {
+            return false;
+        };
+        let mut state = slot.state.lock();
+        if !state.lacks_tables {
+            return false;
+        }
+        state.lacks_tables = false;
+        state.doubt();
+        self.wanted.notify_one();
+        true
+    }
+
     /// Discards a copy's trees because they may be wrong. They are rebuilt.
     pub fn doubt(&self, partition: PartitionId) {
         if let Some(slot) = self.slot(partition) {
@@ -252,7 +284,9 @@ impl Trees {
         for (number, slot) in (0..=u16::MAX).zip(&self.slots) {
             let _alone = slot.gate.write();
             let mut state = slot.state.lock();
-            if let Some(forest) = state.ready.take() {
+            if let Some(forest) = state.ready.take()
+                && !state.lacks_tables
+            {
                 let partition = PartitionId(number);
                 sealed.push(SealedForest {
                     partition,

@@ -12,11 +12,13 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::arguments::index;
 use super::context::Context;
 use super::page::{Page, Place, Reader, Slot, damaged, put_bytes, put_number};
+use super::tree::Cursor;
 use super::tree::{ENTRY_WORK, Entry, Pager, Visitor, overlap};
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::error::Result;
@@ -63,8 +65,24 @@ pub(crate) fn hash_of(name: &[u8]) -> u32 {
     u32::try_from(xxh3_64(name) >> 32).unwrap_or(0)
 }
 
-fn name_key(name: &[u8]) -> Vec<u8> {
-    [&hash_of(name).to_be_bytes(), name].concat()
+/// Two parts as one key or value. A short one needs no allocation.
+pub(crate) fn joined(first: &[u8], second: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut joined = SmallVec::from_slice(first);
+    joined.extend_from_slice(second);
+    joined
+}
+
+/// The place of a name. It is valid until the names change.
+pub(crate) struct Name {
+    key: SmallVec<[u8; 64]>,
+    cursor: Cursor,
+    is_stale: bool,
+}
+
+impl Name {
+    pub(crate) fn value(&self) -> Option<&[u8]> {
+        self.cursor.value().filter(|_| !self.is_stale)
+    }
 }
 
 /// Collects the entries that `visit` passes to its visitor, and counts their memory.
@@ -125,7 +143,7 @@ impl Collection {
         let mut reader = Reader::new(&contents);
         let pager = Pager::new(pages, reader.number()?);
         let numbers = [reader.number()?, reader.number()?];
-        let mut page = || Page::decode(&mut reader);
+        let mut page = || Page::decode(reader.bytes()?);
         let sequence = [page()?, page()?, page()?];
         let names = page()?;
         if !sequence[0].is_leaf() || !sequence[2].is_leaf() {
@@ -196,7 +214,17 @@ impl Collection {
         cx: &mut Context<'_>,
         key: &[u8],
     ) -> Result<(u64, Option<Bytes>)> {
-        self.pager.find(cx.view, &self.sequence[1], key)
+        let cursor = self
+            .pager
+            .seek(cx.view, &self.sequence[1], Place::Key(key))?;
+        Ok((cursor.rank(), cursor.shared_value()))
+    }
+
+    /// Removes the entry of the sequence with this key.
+    pub(crate) fn remove_key(&mut self, cx: &mut Context<'_>, key: &[u8]) -> Result<()> {
+        self.is_changed = true;
+        self.pager
+            .insert(cx.view, &mut self.sequence[1], Place::Key(key), &[])
     }
 
     /// Inserts an entry into the sequence of a sorted set or a stream.
@@ -228,7 +256,7 @@ impl Collection {
             }
             rank => (right, rank - tree.len, tree.len),
         };
-        *end = end.replace(&end.entry(Place::Rank(within)), &entry);
+        *end = end.splice(index(within)..index(within), &entry);
         if end.fits_into_end() {
             return Ok(());
         }
@@ -250,7 +278,9 @@ impl Collection {
             (left, 0)
         };
         if end.len == 0 && !tree.is_leaf() {
-            let (leaf, before) = self.pager.leaf(cx.view, tree, Place::Rank(rank))?;
+            let cursor = self.pager.seek(cx.view, tree, Place::Rank(rank))?;
+            let before = cursor.rank_of_leaf();
+            let leaf = cursor.leaf;
             if leaf.fits_into_end() {
                 self.pager
                     .remove(cx.view, tree, &(before..before + leaf.len))?;
@@ -284,8 +314,10 @@ impl Collection {
         if !self.has_stale_names {
             return Ok(false);
         }
-        let (_, found) = self.find(cx, &[value, name].concat())?;
-        Ok(found.is_none())
+        let cursor =
+            self.pager
+                .seek(cx.view, &self.sequence[1], Place::Key(&joined(value, name)))?;
+        Ok(cursor.value().is_none())
     }
 
     /// Replaces all names of a sorted set with those of its members, if these are few.
@@ -328,39 +360,62 @@ impl Collection {
         Ok(())
     }
 
+    /// Finds a name, and does not check whether it is stale.
+    fn place_of(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<Name> {
+        let key = joined(&hash_of(name).to_be_bytes(), name);
+        let cursor = self.pager.seek(cx.view, &self.names, Place::Key(&key))?;
+        Ok(Name {
+            key,
+            cursor,
+            is_stale: false,
+        })
+    }
+
+    /// Finds a name, to read and then change it.
+    pub(crate) fn seek(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<Name> {
+        cx.view.work(ENTRY_WORK + name.len())?;
+        let mut found = self.place_of(cx, name)?;
+        if self.has_stale_names
+            && let Some(value) = found.value()
+        {
+            found.is_stale = self.is_stale(cx, name, value)?;
+        }
+        Ok(found)
+    }
+
+    /// Sets the value of a name that was just found, or removes it.
+    pub(crate) fn change(
+        &mut self,
+        cx: &mut Context<'_>,
+        name: &Name,
+        value: Option<&[u8]>,
+    ) -> Result<()> {
+        self.is_changed = true;
+        let entry = value.map(|value| Slot::entry(&name.key, value));
+        self.pager
+            .replace(cx.view, &mut self.names, &name.cursor, entry.as_slice())
+    }
+
     /// The value of a name.
     pub(crate) fn get(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<Option<Bytes>> {
-        cx.view.work(ENTRY_WORK + name.len())?;
-        let (_, found) = self.pager.find(cx.view, &self.names, &name_key(name))?;
-        let Some(value) = found else { return Ok(None) };
-        if self.is_stale(cx, name, &value)? {
-            Ok(None)
-        } else {
-            Ok(Some(value))
-        }
+        let found = self.seek(cx, name)?;
+        Ok(found.cursor.shared_value().filter(|_| !found.is_stale))
     }
 
     /// Sets the value of a name.
     pub(crate) fn set(&mut self, cx: &mut Context<'_>, name: &[u8], value: &[u8]) -> Result<()> {
-        self.is_changed = true;
-        let key = name_key(name);
-        self.pager.insert(
-            cx.view,
-            &mut self.names,
-            Place::Key(&key),
-            &[Slot::entry(&key, value)],
-        )
+        let found = self.place_of(cx, name)?;
+        self.change(cx, &found, Some(value))
     }
 
     /// Removes a name, also a stale one. Returns whether it was there.
     pub(crate) fn unset(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<bool> {
-        let (rank, value) = self.pager.find(cx.view, &self.names, &name_key(name))?;
-        if value.is_some() {
-            self.is_changed = true;
-            self.pager
-                .remove(cx.view, &mut self.names, &(rank..rank + 1))?;
+        let found = self.place_of(cx, name)?;
+        if found.value().is_none() {
+            return Ok(false);
         }
-        Ok(value.is_some())
+        self.change(cx, &found, None)?;
+        Ok(true)
     }
 
     /// The names with these ranks and their values, including stale ones.
@@ -397,8 +452,10 @@ impl Collection {
         let Ok(hash) = u32::try_from(hash) else {
             return Ok(self.names.len);
         };
-        let (rank, _) = self.pager.find(cx.view, &self.names, &hash.to_be_bytes())?;
-        Ok(rank)
+        Ok(self
+            .pager
+            .seek(cx.view, &self.names, Place::Key(&hash.to_be_bytes()))?
+            .rank())
     }
 
     /// Appends the numbers and all entries.
@@ -485,13 +542,13 @@ impl Collection {
         let roots = || self.sequence.iter().chain([&self.names]);
         let mut head = self
             .kind
-            .head(used_pages, roots().map(Page::byte_len).sum());
+            .head(used_pages, roots().map(|root| root.body.len() + 8).sum());
         let last_page = if is_large { self.pager.last } else { 0 };
         for number in [last_page, self.numbers[0], self.numbers[1]] {
             put_number(&mut head, number);
         }
         for root in roots() {
-            root.encode(&mut head);
+            put_bytes(&mut head, &root.body);
         }
         cx.view.put(&self.key, head.into(), self.expiry)?;
         self.signal(cx)

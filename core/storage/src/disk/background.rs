@@ -203,11 +203,12 @@ pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Re
     let mut lacks_space = Ok(());
     while !shared.progress().stop {
         let _alone = shared.merging.lock();
-        shared.adjust_pace();
         tick()?;
         if shared.damage.is_pending() {
             break;
         }
+        shared.add_finished();
+        shared.adjust_pace();
         if lacks_space.is_ok() {
             match compact_level(shared) {
                 Ok(true) => continue,

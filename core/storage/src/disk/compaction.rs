@@ -29,6 +29,14 @@ const SKIPPED_MAX: usize = 64;
 /// A key after all others.
 const END: &[u8] = &[ENGINE, u8::MAX];
 
+/// The ranges that a step treats differently.
+pub(super) struct Exceptions {
+    /// Their values are left out.
+    pub(super) dropped: Ranges,
+    /// Their tombstones stay, because a table may still be added below them.
+    pub(super) awaited: Ranges,
+}
+
 /// One step of compaction.
 pub(super) struct Compaction {
     /// Sorted runs, newest first.
@@ -43,6 +51,8 @@ enum Kind {
     /// The tables enter the target as they are.
     Move,
     Merge,
+    /// A merge whose oldest run is new to the engine.
+    Ingest,
     /// One table is replaced in its place, without its garbage.
     Rewrite,
 }
@@ -129,6 +139,16 @@ impl Compaction {
         Some(Self::down(view, inputs, base(view, table_bytes)))
     }
 
+    /// The step that adds a run below all others.
+    pub(super) fn of_ingested(view: &View, run: &Run) -> Self {
+        let mut step = Self::down(view, vec![Arc::clone(run)], 0);
+        step.inputs.reverse();
+        if step.kind == Kind::Merge {
+            step.kind = Kind::Ingest;
+        }
+        step
+    }
+
     /// Merges runs with the tables of the target that they overlap.
     fn down(view: &View, mut inputs: Vec<Run>, target: usize) -> Self {
         let tables = || inputs.iter().flat_map(|run| run.iter());
@@ -187,7 +207,7 @@ impl Compaction {
         view: &View,
         files: &TableFiles,
         table_bytes: u64,
-        dropped: &Ranges,
+        exceptions: &Exceptions,
         go_on: &mut dyn FnMut() -> bool,
     ) -> Result<Option<Vec<Arc<Sstable>>>> {
         if self.kind == Kind::Move {
@@ -211,18 +231,29 @@ impl Compaction {
             entries: None,
         };
         let mut writer = files.writer(depth(self.target, base(view, table_bytes)), table_bytes);
+        // The next table of the same copy then fits in without a merge.
+        let mut cut = match self.kind {
+            Kind::Ingest => self.tables().last().map(|table| table.last()),
+            _ => None,
+        };
         while let Some(entry) = entries.next_start()? {
             if !go_on() {
                 return Ok(None);
             }
             let key = &entry.key.user_key;
             // Tombstones stay: they hide older values once the range is forgotten.
-            let is_dropped = !entry.is_tombstone() && dropped.end_of(key).is_some();
+            let is_dropped = !entry.is_tombstone() && exceptions.dropped.end_of(key).is_some();
             if is_dropped || newer.contains(key)? {
                 continue;
             }
-            if entry.is_tombstone() && !self.needs_tombstone(view, key)? {
+            if entry.is_tombstone()
+                && exceptions.awaited.end_of(key).is_none()
+                && !self.needs_tombstone(view, key)?
+            {
                 continue;
+            }
+            if cut.take_if(|last| **last < **key).is_some() {
+                writer.end_table()?;
             }
             writer.write_entry(entry)?;
             while let Some(chunk) = entries.next_chunk()? {

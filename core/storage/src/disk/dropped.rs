@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 
 use super::compaction::Compaction;
+use super::compaction::Exceptions;
 use super::frame::{decode_range, encode_range};
 use super::ranges::Ranges;
 use super::shared::Shared;
@@ -178,6 +179,7 @@ impl Shared {
             stack.active.lock(&batch).insert(lsn, &batch);
             // First hide the range: removing a tombstone uncovers the value in the tables.
             self.dropped.add(bounds.clone(), lsn);
+            self.ingests.drop_range(bounds);
             stack.active.remove_range(&bounds.from, &bounds.to);
         }
         self.request_merge();
@@ -197,7 +199,9 @@ impl Shared {
             // A power failure must not undo a drop whose values this step leaves out.
             self.sync_log()?;
         }
-        self.tables.compact(view, step, &dropped, go_on)
+        let awaited = self.ingests.ranges();
+        self.tables
+            .compact(view, step, &Exceptions { dropped, awaited }, go_on)
     }
 
     /// Deletes a part of a dropped range. Returns false if there is nothing to do for now.

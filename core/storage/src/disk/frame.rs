@@ -3,7 +3,10 @@
 //! docs/FORMATS.md describes the layout; tests/vectors/storage.json pins it.
 
 use crc32fast::Hasher;
+use std::borrow::Cow;
 
+use crate::delta::common_start;
+use crate::engine::Part;
 use crate::engine::{Batch, Lsn, Operation};
 use ringkeep_base::buffer;
 
@@ -21,6 +24,16 @@ const SECTOR_BYTES: usize = 512;
 
 const PUT: u8 = 0;
 const DELETE: u8 = 1;
+const DELTA: u8 = 2;
+
+/// The change of a key in a frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Logged<'a> {
+    /// A put, or a delete.
+    Whole(Option<&'a [u8]>),
+    /// The base is the value before this frame. The same segment has it.
+    Delta(&'a [u8]),
+}
 
 /// A decoded frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -186,7 +199,7 @@ pub(super) fn without_filler(bytes: &[u8]) -> &[u8] {
 
 /// Decodes the keys of a damaged frame. Returns `None` if its length is wrong, or if an operation cannot be
 /// decoded.
-pub(super) fn keys_in(frame: &[u8]) -> Option<Vec<&[u8]>> {
+pub(super) fn keys_in(frame: &[u8]) -> Option<Vec<Cow<'_, [u8]>>> {
     let length = usize::try_from(read_u32(frame, 4)?).ok()?;
     let payload = frame
         .get(FRAME_BYTES..)
@@ -204,11 +217,22 @@ pub(super) fn keys_in(frame: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 fn encode(buffer: &mut Vec<u8>, batch: &Batch) {
-    for Operation { key, value, .. } in batch.operations() {
+    let mut previous: &[u8] = &[];
+    for Operation { key, value, part } in batch.operations() {
         let key_length = u16::try_from(key.len())
             .expect("keys are bounded when a batch is checked")
             .to_le_bytes();
-        if let Some(value) = value {
+        if let Some(Part::Delta(delta)) = part {
+            // The keys of the pages of a collection are longer than most deltas, and differ only at their end.
+            let common = u8::try_from(common_start(previous, key)).unwrap_or(u8::MAX);
+            let delta_length = u16::try_from(delta.len()).expect("only small values have deltas");
+            buffer.push(DELTA);
+            buffer.extend_from_slice(&key_length);
+            buffer.extend_from_slice(&delta_length.to_le_bytes());
+            buffer.push(common);
+            buffer.extend_from_slice(key.split_at(common.into()).1);
+            buffer.extend_from_slice(delta);
+        } else if let Some(value) = value {
             let value_length = u32::try_from(value.len())
                 .expect("a batch is bounded below 4 GiB")
                 .to_le_bytes();
@@ -222,17 +246,22 @@ fn encode(buffer: &mut Vec<u8>, batch: &Batch) {
             buffer.extend_from_slice(&key_length);
             buffer.extend_from_slice(key);
         }
+        previous = key;
     }
 }
 
 /// Decodes the operations of a payload in order. Yields `None` and ends at malformed bytes.
 pub(super) struct Operations<'a> {
     rest: &'a [u8],
+    previous_key: Cow<'a, [u8]>,
 }
 
 impl<'a> Operations<'a> {
     pub(super) fn new(payload: &'a [u8]) -> Self {
-        Self { rest: payload }
+        Self {
+            rest: payload,
+            previous_key: Cow::default(),
+        }
     }
 
     fn take(&mut self, count: usize) -> Option<&'a [u8]> {
@@ -241,31 +270,40 @@ impl<'a> Operations<'a> {
         Some(taken)
     }
 
-    fn operation(&mut self) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+    fn operation(&mut self) -> Option<(Cow<'a, [u8]>, Logged<'a>)> {
         let kind = *self.take(1)?.first()?;
         let key_length = u16::from_le_bytes(*self.take(2)?.first_chunk()?);
         match kind {
             PUT => {
                 let value_length = u32::from_le_bytes(*self.take(4)?.first_chunk()?);
                 let key = self.take(key_length.into())?;
-                Some((key, Some(self.take(usize::try_from(value_length).ok()?)?)))
+                let value = self.take(usize::try_from(value_length).ok()?)?;
+                Some((key.into(), Logged::Whole(Some(value))))
             }
-            DELETE => Some((self.take(key_length.into())?, None)),
+            DELETE => Some((self.take(key_length.into())?.into(), Logged::Whole(None))),
+            DELTA => {
+                let [delta_length @ .., common] = *self.take(3)?.first_chunk::<3>()?;
+                let key_end = self.take(key_length.checked_sub(common.into())?.into())?;
+                let key = [self.previous_key.get(..common.into())?, key_end].concat();
+                let delta = self.take(u16::from_le_bytes(delta_length).into())?;
+                Some((key.into(), Logged::Delta(delta)))
+            }
             _ => None,
         }
     }
 }
 
 impl<'a> Iterator for Operations<'a> {
-    type Item = Option<(&'a [u8], Option<&'a [u8]>)>;
+    type Item = Option<(Cow<'a, [u8]>, Logged<'a>)>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
         }
         let operation = self.operation();
-        if operation.is_none() {
-            self.rest = &[];
+        match &operation {
+            Some((key, _)) => self.previous_key.clone_from(key),
+            None => self.rest = &[],
         }
         Some(operation)
     }
@@ -324,7 +362,10 @@ mod tests {
         let operations: Vec<_> = Operations::new(frame.payload).map(Option::unwrap).collect();
         assert_eq!(
             operations,
-            [(&b"\0key"[..], Some(&b"value"[..])), (&b"\0gone"[..], None)]
+            [
+                (b"\0key".into(), Logged::Whole(Some(b"value"))),
+                (b"\0gone".into(), Logged::Whole(None))
+            ]
         );
         assert_eq!(Framing::new(8).read(&bytes), None);
         assert_eq!(framing.read_header(&framing.header(Lsn(3))), Some(Lsn(3)));
@@ -366,7 +407,7 @@ mod tests {
     fn keys_of_a_damaged_frame_are_known_only_if_it_decodes_completely() {
         let mut bytes = Vec::new();
         Framing::new(1).write(&mut bytes, Lsn(5), Lsn(0), &batch());
-        let keys = Some(vec![&b"\0key"[..], b"\0gone"]);
+        let keys = Some(vec![b"\0key".into(), b"\0gone".into()]);
         assert_eq!(keys_in(&bytes), keys);
         // A damaged checksum or value hides no key.
         for offset in [0, FRAME_BYTES + 12] {

@@ -68,7 +68,7 @@ proptest! {
         let same_boot = same_boot && !clean;
         let known = ExpectedLog { persisted: Lsn(persisted), last_run, same_boot, seen: None, synced: Lsn(0) };
         let mut read = Vec::new();
-        let mut apply = |frame: &Frame<'_>| {
+        let mut apply = |_segment, frame: &Frame<'_>| {
             read.push((frame.lsn.0, frame.payload.to_vec()));
             Ok(())
         };

@@ -26,6 +26,13 @@ const GROUP_COMMIT_WAIT: Duration = Duration::from_micros(100);
 /// The most bytes that wait in the buffer. If the disk turns out to be full, they must fit into its reserve.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
+pub(super) fn disk_is_full() -> Error {
+    Error::new(
+        ErrorKind::StorageFull,
+        "the disk is full: delete keys, or add space",
+    )
+}
+
 /// Whether the disk itself has failed, and not only run out of space, file descriptors or memory.
 pub(super) fn is_disk_failure(error: &Error) -> bool {
     error.kind() == ErrorKind::Io && !error.is_exhaustion()
@@ -129,8 +136,7 @@ impl Log {
         }
         let writer = &mut *guard;
         if !self.reserve.restore() && !batch.uses_reserve() {
-            let text = "the disk is full: delete keys, or add space";
-            return Err(Error::new(ErrorKind::StorageFull, text));
+            return Err(disk_is_full());
         }
         let written = match self.write(writer, batch) {
             Err(error)

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::directory::{OWN_EXPECTED, sync_directory};
 use super::file::{Faults, LogFile};
+use super::frame::Logged;
 use super::frame::{Framing, HEADER_BYTES, Operations};
 use super::segment::Segment;
 use super::view::View;
@@ -132,7 +133,9 @@ impl Recalled {
                 read.floor = frame.lsn;
             }
             for (key, value) in Operations::new(frame.payload).flatten() {
-                read.take(frame.lsn, key, value);
+                if let Logged::Whole(value) = value {
+                    read.take(frame.lsn, &key, value);
+                }
             }
             read.last = read.last.max(Some(frame.lsn));
             read.synced = read.synced.max(frame.synced);

@@ -16,7 +16,9 @@ mod frame;
 #[cfg(test)]
 mod fuzz;
 mod gaps;
-mod ingested;
+mod ingest;
+#[cfg(test)]
+mod ingest_tests;
 mod list;
 mod log;
 #[cfg(test)]
@@ -66,6 +68,8 @@ use self::shared::Shared;
 use super::engine::{
     Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage, SmallPage,
 };
+use crate::engine::TableWriter;
+use crate::key::Bounds;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Durability, Settings};
@@ -169,6 +173,7 @@ impl DiskEngine {
             // `guarded` has caught and recorded any panic.
             let _ended = thread.join();
         }
+        self.shared.ingests.close();
     }
 }
 
@@ -200,6 +205,18 @@ impl Engine for DiskEngine {
     fn apply(&self, batch: Batch) -> Result<Lsn> {
         batch.check()?;
         self.shared.apply(&batch)
+    }
+
+    fn table_writer(&self, range: Bounds) -> Option<Box<dyn TableWriter>> {
+        self.shared.table_writer(range)
+    }
+
+    fn is_unused(&self, range: &Bounds) -> Result<bool> {
+        let first = self
+            .shared
+            .entries(&range.from, &range.to, 1)
+            .and_then(|mut entries| entries.next_start(0, 1));
+        Ok(self.shared.noting(first)?.is_none())
     }
 
     fn write_buffered(&self) -> Result<()> {

@@ -70,8 +70,9 @@ impl Shared {
         let is_full = self.log.reserve.is_spent();
         self.flush_pace
             .set_urgent(is_full || self.sealed.load(Ordering::Acquire) > 1);
-        self.merge_pace
-            .set_urgent(is_full || self.tables.view().runs >= RUNS_URGENT);
+        self.merge_pace.set_urgent(
+            is_full || self.tables.view().runs >= RUNS_URGENT || self.ingests.is_waiting(),
+        );
     }
 }
 

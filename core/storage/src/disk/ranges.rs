@@ -23,6 +23,13 @@ impl Ranges {
         self.ends.is_empty()
     }
 
+    pub(super) fn into_bounds(self) -> Vec<Bounds> {
+        self.ends
+            .into_iter()
+            .map(|(from, to)| Bounds { from, to })
+            .collect()
+    }
+
     /// Approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes

@@ -92,11 +92,7 @@ impl Shared {
             if garbage >= enough {
                 break;
             }
-            let value = match active.ingested.get(&key) {
-                Some(value) => Some(value),
-                None => view.get(&key)?,
-            };
-            if let Some(value) = value {
+            if let Some(value) = view.get(&key)? {
                 garbage += weight * (key.len() + value.len()) as u64;
             }
         }

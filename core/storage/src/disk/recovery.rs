@@ -1,19 +1,24 @@
 //! Opens a data directory: opens the tables, and replays the log into memtables.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use super::DiskSettings;
 use super::directory::{Directory, LOG, LastRun, OWN, OWN_EXPECTED, TABLES};
 use super::dropped::Dropped;
+use super::frame::Logged;
 use super::frame::{Frame, Operations};
 use super::log::Log;
 use super::metadata::{MetadataFiles, Recalled};
+use super::ranges::Ranges;
 use super::replay::{ExpectedLog, replay};
 use super::reserve::Reserve;
 use super::shared::{Findings, Shared};
 use super::stack::Stack;
 use super::tables::Tables;
+use crate::delta;
 use crate::engine::{Lost, Lsn, Opening};
+use crate::key::Bounds;
 use crate::key::all_bounds;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
@@ -69,14 +74,30 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         seen: metadata.last(),
         synced: metadata.synced(),
     };
-    let mut apply = |frame: &Frame<'_>| {
-        if stack.active.bytes() > settings.memtable_bytes {
+    let mut last_segment = None;
+    let mut baseless = Ranges::default();
+    let mut apply = |segment, frame: &Frame<'_>| {
+        // A flush must not part a delta from its base.
+        let begins_segment = last_segment.replace(segment) != Some(segment);
+        if begins_segment && stack.active.bytes() > settings.memtable_bytes / 2 {
             stack.seal();
         }
-        replay_frame(frame, &stack, &dropped, &mut metadata)
+        let changes = changes_of(frame, &stack, &mut baseless)?;
+        replay_batch(frame.lsn, &changes, &stack, &dropped, &mut metadata);
+        Ok(())
     };
     let replayed = replay(&log_directory, &expected, &mut apply, &mark_doubt)?;
     lost.extend(replayed.lost);
+    if !baseless.is_empty() {
+        mark_doubt()?;
+        lost.push(Lost {
+            place: format!(
+                "log {}: later changes of lost values cannot be applied",
+                log_directory.display()
+            ),
+            ranges: baseless.into_bounds(),
+        });
+    }
     if let Some(lost) = lost.first()
         && !has_metadata_files
     {
@@ -207,17 +228,44 @@ fn remember_dropped(tables: &Tables, dropped: &Dropped) -> Result<()> {
     Ok(())
 }
 
-fn replay_frame(
-    frame: &Frame<'_>,
+/// A key with its new value, or `None` for a delete.
+type Change<'a> = (Cow<'a, [u8]>, Option<Cow<'a, [u8]>>);
+
+/// Decodes the changes of a frame. A delta whose base is lost adds its key to `baseless` instead.
+fn changes_of<'a>(
+    frame: &Frame<'a>,
+    stack: &Stack,
+    baseless: &mut Ranges,
+) -> Result<Vec<Change<'a>>> {
+    let mut changes = Vec::new();
+    for operation in Operations::new(frame.payload) {
+        let (key, logged) = operation
+            .ok_or_else(|| Error::corrupt(format!("batch {} holds no operations", frame.lsn)))?;
+        match logged {
+            Logged::Whole(value) => changes.push((key, value.map(Cow::from))),
+            Logged::Delta(delta) => match stack
+                .get(&key)
+                .flatten()
+                .and_then(|base| delta::decode(&base, delta))
+            {
+                Some(value) => changes.push((key, Some(value.into()))),
+                None => baseless.add(Bounds::of_key(&key)),
+            },
+        }
+    }
+    Ok(changes)
+}
+
+fn replay_batch(
+    lsn: Lsn,
+    changes: &[Change<'_>],
     stack: &Stack,
     dropped: &Dropped,
     metadata: &mut Recalled,
-) -> Result<()> {
-    for operation in Operations::new(frame.payload) {
-        let (key, value) = operation
-            .ok_or_else(|| Error::corrupt(format!("batch {} holds no operations", frame.lsn)))?;
-        stack.active.replay(frame.lsn, key, value);
-        metadata.take(frame.lsn, key, value);
+) {
+    for (key, value) in changes {
+        stack.active.replay(lsn, key, value.as_deref());
+        metadata.take(lsn, key, value.as_deref());
         if let Some(bounds) = Dropped::of_key(key) {
             if value.is_some() {
                 // A drop removes its keys from the active memtable. The replay may seal memtables at other points
@@ -225,12 +273,11 @@ fn replay_frame(
                 for table in stack.newest_first() {
                     table.remove_range(&bounds.from, &bounds.to);
                 }
-                dropped.add(bounds, frame.lsn);
+                dropped.add(bounds, lsn);
             } else {
                 dropped.forget(&bounds);
             }
         }
     }
-    stack.active.cover(frame.lsn);
-    Ok(())
+    stack.active.cover(lsn);
 }

@@ -6,13 +6,11 @@
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-
 use super::directory::{LastRun, sync_directory};
 use super::frame::{Frame, Framing, HEADER_BYTES, keys_in, without_filler};
 use super::segment::Segment;
 use crate::engine::{Lost, Lsn};
-use crate::key::{Bounds, after, all_bounds};
+use crate::key::{Bounds, all_bounds};
 use crate::unreadable::{is_unreadable, read_damaged};
 use ringkeep_base::error::{Error, Result};
 
@@ -73,12 +71,12 @@ struct LogPosition {
     expected: Lsn,
 }
 
-/// Replays the log into `apply`, then truncates a torn tail. If anything is lost, it first calls `doubt`,
+/// Passes each frame with the number of its segment to `apply`, then truncates a torn tail. If anything is lost, it first calls `doubt`,
 /// before it changes any file.
 pub(super) fn replay(
     directory: &Path,
     known: &ExpectedLog,
-    apply: &mut dyn FnMut(&Frame<'_>) -> Result<()>,
+    apply: &mut dyn FnMut(u64, &Frame<'_>) -> Result<()>,
     doubt: &dyn Fn() -> Result<()>,
 ) -> Result<Replayed> {
     let mut segments = load(directory, known.persisted)?;
@@ -180,7 +178,7 @@ fn read_on(
     segments: &[Loaded],
     mut position: LogPosition,
     persisted: Lsn,
-    apply: &mut dyn FnMut(&Frame<'_>) -> Result<()>,
+    apply: &mut dyn FnMut(u64, &Frame<'_>) -> Result<()>,
 ) -> Result<LogPosition> {
     while let Some(segment) = segments.get(position.segment) {
         if position.offset == 0 {
@@ -199,7 +197,7 @@ fn read_on(
                 return Ok(position);
             }
             if frame.lsn > persisted {
-                apply(&frame).map_err(|error| {
+                apply(segment.number, &frame).map_err(|error| {
                     let path = segment.path.display();
                     let offset = position.offset;
                     Error::corrupt(format!(
@@ -308,14 +306,12 @@ fn damaged(segments: &[Loaded], position: LogPosition, next: LogPosition) -> Los
         .bytes
         .get(position.offset..end.min(without_filler(&segment.bytes).len()))
         .unwrap_or_default();
-    let range = |key: &[u8]| Bounds {
-        from: Bytes::copy_from_slice(key),
-        to: after(key),
-    };
+
     let (batches, ranges) = match next.expected.0 - position.expected.0 {
         0 => ("nothing is lost".to_owned(), Vec::new()),
         1 => {
-            let ranges = keys_in(frame).map(|keys| keys.into_iter().map(range).collect());
+            let ranges =
+                keys_in(frame).map(|keys| keys.iter().map(|key| Bounds::of_key(key)).collect());
             (
                 format!("batch {} cannot be read", position.expected),
                 ranges.unwrap_or_else(|| vec![all_bounds()]),

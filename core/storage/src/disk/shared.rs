@@ -14,6 +14,7 @@ use super::directory::Directory;
 use super::dropped::Dropped;
 use super::entries::Entries;
 use super::gaps::Gaps;
+use super::ingest::Ingests;
 use super::log::{Log, is_disk_failure};
 use super::metadata::NodeMetadata;
 use super::pace::Pace;
@@ -63,6 +64,7 @@ pub(super) struct Shared {
     pub(super) tables: Tables,
     pub(super) dropped: Dropped,
     pub(super) gaps: Gaps,
+    pub(super) ingests: Ingests,
     pub(super) found: Findings,
     pub(super) damage: Damage,
     pub(super) reading: Reading,
@@ -104,6 +106,7 @@ impl Shared {
             log,
             dropped,
             gaps: Gaps::default(),
+            ingests: Ingests::default(),
             damage: Damage::after_opening(found.lost.len()),
             reading: Reading::default(),
             found,
@@ -243,8 +246,9 @@ impl Shared {
                 return Err(dropped(operation.key));
             }
             let shards = stack.active.lock(batch);
+            let logged = batch.with_deltas(|key| shards.base_of(key));
             // Append while the shards are locked: log and memtable must agree on the order of writes.
-            let (lsn, log_bytes) = self.log.append(batch)?;
+            let (lsn, log_bytes) = self.log.append(logged.as_ref().unwrap_or(batch))?;
             self.gaps.fill(batch);
             shards.insert(lsn, batch);
             (lsn, self.is_full(&stack, log_bytes))

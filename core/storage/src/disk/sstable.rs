@@ -49,6 +49,12 @@ pub(super) struct Sstable {
     pinned: Option<Arc<AtomicU64>>,
 }
 
+impl std::fmt::Debug for Sstable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Sstable").field(&self.id()).finish()
+    }
+}
+
 impl Drop for Sstable {
     fn drop(&mut self) {
         if let Some(pinned) = &self.pinned {
@@ -338,7 +344,8 @@ impl RunWriter<'_> {
         }
     }
 
-    fn end_table(&mut self) -> Result<()> {
+    /// Lets the next key begin a new table.
+    pub(super) fn end_table(&mut self) -> Result<()> {
         let Some(table) = self.open.take() else {
             return Ok(());
         };

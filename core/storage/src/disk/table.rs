@@ -13,9 +13,8 @@ use ringkeep_base::sync::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::ingested::PUTS_MIN;
-use super::ingested::{Ingested, sorted_parts};
 use crate::engine::Batch;
+use crate::engine::Part;
 use crate::engine::{Lsn, Operation};
 use crate::key::DATA;
 use crate::tree_key::TreeKey;
@@ -63,6 +62,8 @@ enum Value {
     Tombstone,
     Inline,
     Large(Box<Bytes>),
+    /// An edited value. It was not replayed, so it is in the segment of the log that this table writes to.
+    Base(Box<Bytes>),
 }
 
 /// A change on its way into a slot.
@@ -72,13 +73,15 @@ enum Change<'a> {
     /// The value may be a slice of a much larger buffer.
     Copy(&'a [u8]),
     Share(&'a Bytes),
+    Edit(&'a [u8]),
 }
 
 impl<'a> Change<'a> {
     fn of(operation: Operation<'a>) -> Self {
-        match (operation.value, operation.shared) {
+        match (operation.value, operation.part) {
             (None, _) => Self::Delete,
-            (_, Some(value)) if value.len() >= SHARED_BYTES_MIN => Self::Share(value),
+            (_, Some(Part::Edited(value))) => Self::Edit(value),
+            (_, Some(Part::Shared(value))) if value.len() >= SHARED_BYTES_MIN => Self::Share(value),
             (Some(value), _) => Self::Copy(value),
         }
     }
@@ -90,6 +93,7 @@ impl Slot {
             Change::Delete => (Value::Tombstone, &[][..]),
             Change::Copy(value) if value.len() <= INLINE_BYTES_MAX => (Value::Inline, value),
             Change::Copy(value) => (Value::Large(Box::new(buffer::copy(value))), &[][..]),
+            Change::Edit(value) => (Value::Base(Box::new(buffer::copy(value))), &[][..]),
             Change::Share(value) => (Value::Large(Box::new(value.clone())), &[][..]),
         };
         Self {
@@ -118,7 +122,7 @@ impl Slot {
         match &self.value {
             Value::Tombstone => None,
             Value::Inline => Some(Bytes::copy_from_slice(self.inline())),
-            Value::Large(value) => Some(Bytes::clone(value)),
+            Value::Large(value) | Value::Base(value) => Some(Bytes::clone(value)),
         }
     }
 
@@ -135,7 +139,7 @@ impl Slot {
 
     fn value_bytes(&self) -> usize {
         match &self.value {
-            Value::Large(value) => value.len(),
+            Value::Large(value) | Value::Base(value) => value.len(),
             _ => self.bytes.len() - self.key_bytes,
         }
     }
@@ -197,8 +201,7 @@ fn shard_of(hash: u64) -> usize {
 pub(crate) struct MemoryTable {
     shards: [Mutex<Shard>; SHARDS],
     index: Mutex<Index>,
-    /// A slot hides the ingested version of its key.
-    pub(super) ingested: Ingested,
+
     bytes: AtomicU64,
     /// The number of deletes so far, and the bytes of this table that they have freed. The log still has those.
     deletes: AtomicU64,
@@ -223,7 +226,6 @@ impl MemoryTable {
         Self {
             shards: std::array::from_fn(|_| Mutex::new(Shard::new())),
             index: Mutex::default(),
-            ingested: Ingested::default(),
             bytes: AtomicU64::new(0),
             deletes: AtomicU64::new(0),
             freed: AtomicU64::new(0),
@@ -281,7 +283,6 @@ impl MemoryTable {
     /// Returns the value or tombstone of a key, or `None` if the table has neither.
     pub(crate) fn get(&self, hash: u64, key: &[u8]) -> Option<Option<Bytes>> {
         self.look(hash, key, Slot::value)
-            .or_else(|| self.ingested.get(key).map(Some))
     }
 
     fn look<T>(&self, hash: u64, key: &[u8], look: impl FnOnce(&Slot) -> T) -> Option<T> {
@@ -311,18 +312,6 @@ impl MemoryTable {
             numbers,
             guards,
         }
-    }
-
-    /// Ingests the sorted parts of a batch. Returns for each change whether it is among them.
-    fn ingest(&self, batch: &Batch) -> Vec<bool> {
-        let operations: Vec<_> = batch.operations().collect();
-        let mut is_ingested = Vec::with_capacity(batch.len());
-        for part in sorted_parts(&operations) {
-            let bytes = self.ingested.add(part);
-            self.bytes.fetch_add(bytes.unwrap_or(0), Ordering::Relaxed);
-            is_ingested.resize(is_ingested.len() + part.len(), bytes.is_some());
-        }
-        is_ingested
     }
 
     /// Applies a change to a table that has all data, so that a delete needs no tombstone. Returns the size of the former value.
@@ -406,29 +395,6 @@ impl MemoryTable {
 
     /// Returns at most `max` entries between `from` and `to`.
     pub(crate) fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
-        let slots = self.page_of_slots(from, to, max);
-        let ingested = self.ingested.entries(
-            from,
-            slots.after.as_deref().map_or(to, Bound::Included),
-            max,
-        );
-        if ingested.is_empty() {
-            return slots;
-        }
-        let mut entries = slots.entries;
-        entries.extend(ingested);
-        // The sort is stable, so a slot comes before the version that it hides.
-        entries.sort_by(|(a, _), (b, _)| a.cmp(b));
-        entries.dedup_by(|(a, _), (b, _)| a == b);
-        entries.truncate(max);
-        let after = match entries.last() {
-            Some((key, _)) if entries.len() == max => Some(key.clone()),
-            _ => slots.after,
-        };
-        Page { entries, after }
-    }
-
-    fn page_of_slots(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
         // One copy of all keys. References to each would take longer, as they are spread over the memory.
         let mut keys = Vec::new();
         let mut ends = Vec::new();
@@ -472,9 +438,9 @@ impl MemoryTable {
         page
     }
 
-    /// Frees the entries of a dropped range, except for ingested batches that reach beyond it.
+    /// Frees the entries of a dropped range.
     pub(super) fn remove_range(&self, from: &[u8], to: &[u8]) {
-        let mut removed = self.ingested.remove_range(from, to);
+        let mut removed = 0;
         let keys: Vec<TreeKey> = {
             let mut index = self.index.lock();
             index.settle();
@@ -509,33 +475,36 @@ impl MemoryTable {
 impl Locked<'_> {
     /// Inserts a batch that the log has accepted as `lsn`, which makes it visible.
     pub(super) fn insert(mut self, lsn: Lsn, batch: &Batch) {
-        let is_ingested = if batch.len() >= PUTS_MIN {
-            self.table.ingest(batch)
-        } else {
-            Vec::new()
-        };
         let mut should_sort = false;
-        for (index, (operation, hash)) in batch.operations().zip(&self.hashes).enumerate() {
-            let earlier = self.numbers & ((1 << shard_of(*hash)) - 1);
-            let Some(shard) = self.guards.get_mut(earlier.count_ones() as usize) else {
+        for (operation, hash) in batch.operations().zip(&self.hashes) {
+            let guard = self.guard_of(*hash);
+            let Some(shard) = self.guards.get_mut(guard) else {
                 unreachable!("lock took the shard of every operation");
             };
-            // A slot hides the ingested version, so one that exists must get the new value, too.
-            if is_ingested.get(index) != Some(&true)
-                || shard
-                    .find(*hash, |slot| slot.has_key(*hash, operation.key))
-                    .is_some()
-            {
-                should_sort |=
-                    self.table
-                        .insert(shard, *hash, operation.key, Change::of(operation));
-            }
+            should_sort |= self
+                .table
+                .insert(shard, *hash, operation.key, Change::of(operation));
         }
         if should_sort {
             // Sort twice as many keys as were added, to reduce the backlog from recovery.
             self.table.order_some(2 * UNORDERED_MAX);
         }
         self.table.last.fetch_max(lsn.0, Ordering::AcqRel);
+    }
+
+    /// The value of a key of the batch, if a delta may refer to it.
+    pub(super) fn base_of(&self, key: &[u8]) -> Option<&Bytes> {
+        let hash = hash(key);
+        let shard = self.guards.get(self.guard_of(hash))?;
+        match &shard.find(hash, |slot| slot.has_key(hash, key))?.value {
+            Value::Base(value) => Some(value),
+            _ => None,
+        }
+    }
+
+    fn guard_of(&self, hash: u64) -> usize {
+        let earlier = self.numbers & ((1 << shard_of(hash)) - 1);
+        earlier.count_ones() as usize
     }
 }
 

@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::compaction::Exceptions;
 use super::compaction::{Compaction, depth};
 use super::directory::sync_directory;
 use super::list::List;
 use super::manifest::{self, FILES};
-use super::ranges::Ranges;
 use super::salvage::{self, SalvagedTable};
+use super::sstable::RunWriter;
 use super::sstable::{Sstable, TableFiles, in_folder};
 use super::table::Entry;
 use super::view::{LEVELS, Run, View, without};
@@ -21,6 +22,8 @@ use ringkeep_base::sync::{Mutex, RwLock};
 
 /// Target size of a table file.
 pub(super) const TABLE_BYTES: u64 = 32 << 20;
+/// From this depth on, a table keeps neither its filter nor its index in memory.
+const UNPINNED_DEPTH: u8 = 2;
 
 /// The on-disk tables of one engine.
 pub(super) struct Tables {
@@ -176,15 +179,20 @@ impl Tables {
         write().map_err(|error| in_folder(error, &self.folder))
     }
 
+    /// Begins a run for the last level. Its caller decides where it ends.
+    pub(super) fn writer(&self) -> RunWriter<'_> {
+        self.files.writer(UNPINNED_DEPTH, u64::MAX)
+    }
+
     /// Runs a step of compaction that was chosen in this view. Only flushes may have changed the tables since.
     pub(super) fn compact(
         &self,
         view: &View,
         step: &Compaction,
-        dropped: &Ranges,
+        exceptions: &Exceptions,
         go_on: &mut dyn FnMut() -> bool,
     ) -> Result<()> {
-        let written = step.run(view, &self.files, self.table_bytes, dropped, go_on);
+        let written = step.run(view, &self.files, self.table_bytes, exceptions, go_on);
         let Some(tables) = written.map_err(|error| in_folder(error, &self.folder))? else {
             return Ok(());
         };
@@ -242,12 +250,10 @@ impl Tables {
 
     /// Replaces damaged tables by their salvaged versions. Can be repeated after an error.
     pub(super) fn replace(&self, salvaged: &[SalvagedTable]) -> Result<()> {
-        // From this depth on, a table keeps neither its filter nor its index in memory.
-        let unpinned_depth = 2;
         let mut replacements = Vec::new();
         for table in salvaged {
             let replacement = match table.enter(&self.folder)? {
-                Some(listed) => Some(self.files.open(&listed, unpinned_depth)?),
+                Some(listed) => Some(self.files.open(&listed, UNPINNED_DEPTH)?),
                 None => None,
             };
             replacements.push((table.id, replacement));

@@ -63,8 +63,8 @@ impl Worker<'_> {
         self.engine.apply(batch).unwrap();
     }
 
-    /// Writes a sorted batch that is large enough to be ingested.
-    fn ingest(&mut self) {
+    /// Writes a large sorted batch.
+    fn put_sorted(&mut self) {
         let mut batch = Batch::new();
         let first = self.draw(KEYS - 100);
         for number in first..first + 100 {
@@ -95,7 +95,7 @@ impl Worker<'_> {
         for _ in 0..steps {
             match self.draw(100) {
                 0..66 => self.change(),
-                66..70 => self.ingest(),
+                66..70 => self.put_sorted(),
                 70..95 => {
                     let drawn = self.draw(KEYS);
                     let key = self.key(self.generation, drawn);

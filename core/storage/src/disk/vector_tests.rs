@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::dropped::Dropped;
+use super::frame::Logged;
 use super::frame::{Framing, Operations};
 use crate::engine::{Batch, Lsn};
 use crate::key::{Bounds, data_key, meta_key, split_data_key};
@@ -70,7 +71,7 @@ fn log_bytes_are_as_pinned() {
         let read: Vec<_> = Operations::new(frame.payload).map(Option::unwrap).collect();
         let expected: Vec<_> = batch
             .operations()
-            .map(|operation| (operation.key, operation.value))
+            .map(|operation| (operation.key.into(), Logged::Whole(operation.value)))
             .collect();
         assert_eq!(read, expected);
     }

@@ -150,6 +150,16 @@ impl View {
         Ok(None)
     }
 
+    /// Whether a key has a value or a tombstone.
+    pub(super) fn has_entry(&self, key: &[u8]) -> Result<bool> {
+        for table in self.all.iter().filter_map(|run| table_for(run, key)) {
+            if table.first_entry(Hashed::new(key))?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Estimates the size of a range. The keys of each table count as evenly spread numbers.
     pub(super) fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
         let share = |table: &Arc<Sstable>| {

@@ -9,9 +9,10 @@ use super::{deadline, majority, retry};
 use crate::batches::Many;
 use crate::context::Context;
 use crate::entry::{Entry, Value};
+use crate::export::ttl_of;
 use crate::many::CONCURRENCY;
 use crate::options::expiry;
-use crate::{Bucket, Store, TimeLimit, Ttl, WriteOptions};
+use crate::{Bucket, Store, TimeLimit, WriteOptions};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_commands::collections::Pages;
@@ -206,8 +207,4 @@ pub(super) fn to_majority(context: Option<&Context>) -> WriteOptions {
         sloppy: level.sloppy,
         ..WriteOptions::default()
     }
-}
-
-pub(super) fn ttl_of(value: &Value) -> Ttl {
-    value.expires.map_or(Ttl::Never, Ttl::At)
 }

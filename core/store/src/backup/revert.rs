@@ -7,12 +7,13 @@ use std::fmt;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::load::{by_bucket, call_lanes, key_lanes, put, read, run_each, to_majority, ttl_of};
+use super::load::{by_bucket, call_lanes, key_lanes, put, read, run_each, to_majority};
 use super::permit::Permit;
 use super::retry;
 use super::source::{Item, Source};
 use crate::context::Context;
 use crate::entry::Value;
+use crate::export::ttl_of;
 use crate::options::expiry;
 use crate::strong::no_reply;
 use crate::{Bucket, Store};

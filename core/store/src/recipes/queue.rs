@@ -395,7 +395,7 @@ impl Jobs {
             .await
         {
             Err(error) if error.kind() == ErrorKind::Closed => Ok(None),
-            claimed => claimed,
+            claimed => Ok(claimed?.inspect(Claim::prefetch_next)),
         }
     }
 }
@@ -432,9 +432,15 @@ impl ClaimJob {
                 "max_attempts=0: a job needs at least one attempt",
             ));
         }
-        let guard = Guard::new(bucket, name, lease, Subject::Job { attempts_max })?;
-        let Ok(_) = guard.acquire(Some(wait)).await? else {
-            return Ok(None);
+        let subject = Subject::Job { attempts_max };
+        let guard = if let Some(guard) = Guard::prefetched(&bucket, &name, lease, subject) {
+            guard
+        } else {
+            let guard = Guard::new(bucket, name, lease, subject)?;
+            let Ok(_) = guard.acquire(Some(wait)).await? else {
+                return Ok(None);
+            };
+            guard
         };
         let [head, value] = guard.deliver()?;
         let job = job(&head, &value)?;
@@ -482,6 +488,12 @@ impl Claim {
         self.guard.check().map_err(|error| error.during("claim"))
     }
 
+    /// Lets `done` also claim the next job, which saves a write. [`Queue::jobs`] calls this. The next claim of this store
+    /// with the same options gets that job. It goes back after 100 ms without one, or if `release` or `stop` follows `done`.
+    pub fn prefetch_next(&self) {
+        self.guard.want_prefetch();
+    }
+
     /// Deletes the job. Of `done` and `release`, only the first call counts.
     ///
     /// # Errors
@@ -504,6 +516,7 @@ impl Claim {
         Box::pin(async move {
             let released = async {
                 ringkeep_commands::check_delay(delay_ms(delay))?;
+                self.guard.undo_prefetch().await;
                 self.guard.finish(Ending::Released, delay_ms(delay)).await
             };
             released.await.map_err(|error| error.during("release"))
@@ -516,6 +529,7 @@ impl Claim {
     /// The same as for `done`.
     pub fn stop(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            self.guard.undo_prefetch().await;
             self.guard
                 .finish(Ending::Stopped, 0)
                 .await

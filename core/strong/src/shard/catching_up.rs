@@ -2,8 +2,10 @@
 //! half a transaction, so it neither leads nor answers reads. Its log stays as it was, and it votes by that.
 
 use bytes::Bytes;
+use ringkeep_wire::strong::Digest;
 
 use super::State;
+use super::copying::{Copying, Table};
 use crate::backlog::{self, Backlog};
 use crate::catch_up;
 use crate::changed::ChangedKeys;
@@ -64,6 +66,7 @@ impl State {
         page: &Page,
         engine: &dyn Engine,
     ) -> Result<Updated> {
+        self.copying.check_not_adding()?;
         let position = self.backlog.position();
         let fits = |reported: &Reported| {
             reported.token == page.token
@@ -79,7 +82,12 @@ impl State {
             });
         }
         let mut is_sweep = reported.as_ref().is_some_and(|reported| reported.is_sweep);
-        let (mut sections, from) = match (reported, &page.to) {
+        // The last page needs the table in the engine. So it counts as an earlier one, and the leader sends another.
+        let to = page
+            .to
+            .clone()
+            .or_else(|| Some(self.copying.table()?.end_after(&update.records)));
+        let (mut sections, from) = match (reported, &to) {
             (Some(_), None) => {
                 return self
                     .complete(id, update, page, engine)
@@ -92,9 +100,14 @@ impl State {
                     term: update.term,
                     version: update.version,
                 };
-                let sections = advance(reported.sections, to, position);
+                let sections = advance(reported.sections.clone(), to, position);
                 if !is_sweep
-                    && let Err(error) = self.store_page(id, &update.records, &sections, engine)
+                    && let Err(error) = match self.table_for(id, &reported.sections, to, engine) {
+                        Some(table) => {
+                            self.copy_page(id, table, &update.records, &sections, engine)
+                        }
+                        None => self.store_page(id, &update.records, &sections, engine),
+                    }
                 {
                     is_sweep = error.kind() == ErrorKind::StorageFull
                         && self.sweeps.begins(update.version);
@@ -108,7 +121,13 @@ impl State {
                 (sections, to.clone())
             }
             // The page is outdated, or only asks for the progress.
-            (None, _) if self.is_partial() => (self.sections.clone(), Bytes::new()),
+            (None, _) if self.is_partial() => {
+                let sections = self
+                    .copying
+                    .table()
+                    .map_or(&self.sections, |table| &table.sections);
+                (sections.clone(), Bytes::new())
+            }
             (None, _) => {
                 let is_readable = self.hard_state.replica_state != ReplicaState::Incomplete;
                 let position = Some(update.since)
@@ -118,6 +137,9 @@ impl State {
                         ends: self.backlog.ends(),
                     });
                 }
+                // A scan is quicker than a lookup for each changed key. But requests may wait for just a few of those.
+                let position =
+                    position.filter(|position| page.urgent || *position != Position::default());
                 (
                     vec![Section {
                         from: Bytes::new(),
@@ -132,11 +154,20 @@ impl State {
             .map(|last| self.diverged(last))
             .unwrap_or_default();
         let is_new = matches!(&*sections, [only] if only.position.is_none_or(|at| at == Position::default()));
-        let digest = if page.compare || is_new {
-            let generation = self.hard_state.generation;
-            Some(catch_up::digest(id, generation, from, page.urgent, engine)?)
-        } else {
-            None
+        let digest = match self.copying.table() {
+            None if page.compare || is_new => Some(catch_up::digest(
+                id,
+                self.hard_state.generation,
+                from,
+                page.urgent,
+                engine,
+            )?),
+            None => None,
+            Some(table) => Some(Digest {
+                from: table.end().clone(),
+                hashes: Vec::new(),
+                more: false,
+            }),
         };
         // Every change of the replica's data changes this number. A late page of a sweep must not pass for another.
         let token = 2 * (engine.stats().applied.0 + 1) + u64::from(is_sweep);
@@ -153,6 +184,19 @@ impl State {
             diverged,
             digest,
         })))
+    }
+
+    /// Takes the table after a page, if it is full, if the copy ends, or if the leader wants to compare its keys.
+    pub(super) fn take_finished_table(&mut self, page: &Page) -> Option<Box<Table>> {
+        let table = self.copying.table()?;
+        let is_needed = page
+            .to
+            .as_ref()
+            .is_none_or(|to| page.compare && to < table.end());
+        if !is_needed && !table.is_full() {
+            return None;
+        }
+        self.copying.take_table(Copying::Adding)
     }
 
     /// The keys that this replica has changed after the position of its last section.
@@ -187,13 +231,28 @@ impl State {
         sections: &[Section],
         engine: &dyn Engine,
     ) -> Result<()> {
-        let mut batch = self.page_batch(id, records, engine);
+        self.store_sections(
+            id,
+            self.page_batch(id, records, engine),
+            sections.to_vec(),
+            engine,
+        )
+    }
+
+    /// Applies a batch together with the progress that it brings.
+    pub(super) fn store_sections(
+        &mut self,
+        id: ShardId,
+        mut batch: Batch,
+        sections: Vec<Section>,
+        engine: &dyn Engine,
+    ) -> Result<()> {
         batch.put(
             keys::sections(id, self.hard_state.generation),
-            Section::encode_all(sections),
+            Section::encode_all(&sections),
         );
         self.written = Some(engine.apply(batch)?);
-        self.sections = sections.to_vec();
+        self.sections = sections;
         Ok(())
     }
 
@@ -222,7 +281,7 @@ impl State {
         )
     }
 
-    fn page_batch(
+    pub(super) fn page_batch(
         &self,
         id: ShardId,
         records: &[(Bytes, Option<Bytes>)],
@@ -279,6 +338,7 @@ impl State {
         mut batch: Batch,
         engine: &dyn Engine,
     ) -> Result<()> {
+        self.copying.check_not_adding()?;
         let generation = self.hard_state.generation;
         let is_damaged = self.hard_state.replica_state == ReplicaState::Incomplete;
         if is_damaged || self.backlog.position() != Position::default() {
@@ -320,6 +380,7 @@ impl State {
         self.backlog = backlog;
         self.committed = Time(0);
         self.sections.clear();
+        self.copying = Copying::No;
         self.checkpoints.clear();
         Ok(())
     }

@@ -1,9 +1,11 @@
 //! How a replica stores the updates of its leader that continue its log.
 
 use bytes::Bytes;
+use std::borrow::Cow;
 
 use super::State;
 use crate::backlog;
+use crate::deltas;
 use crate::keys::{self, HardState};
 use crate::replicate::bytes_of;
 use ringkeep_base::error::Result;
@@ -32,6 +34,18 @@ impl State {
         if checked != Updated::Done {
             return Ok(checked);
         }
+        let mut update = Cow::Borrowed(update);
+        if update
+            .records
+            .iter()
+            .any(|(_, record)| record.as_ref().is_some_and(deltas::is_delta))
+        {
+            let read = |key: &[u8]| engine.get(&keys::lookup(id, self.hard_state.generation, key));
+            let keys = deltas::decode(&mut update.to_mut().records, read)?;
+            if !keys.is_empty() {
+                return Ok(Updated::Diverged { keys });
+            }
+        }
         let mut batch = Batch::new();
         // The leader has every committed batch. A replica that has caught up with it lacks nothing.
         let replica_state = if update.latest {
@@ -46,7 +60,7 @@ impl State {
         if self.hard_state != hard_state {
             batch.put(keys::hard_state(id), hard_state.encode());
         }
-        self.apply(id, update, batch, engine)?;
+        self.apply(id, &update, batch, engine)?;
         self.hard_state = hard_state;
         Ok(if replica_state == ReplicaState::Doubted {
             Updated::Doubted
@@ -142,7 +156,11 @@ impl State {
         let extends = update.version > position.version
             && !update.uses_reserve
             && !update.records.is_empty()
-            && update.records.iter().all(|(_, record)| record.is_some());
+            && update.records.iter().all(|(_, record)| {
+                record
+                    .as_ref()
+                    .is_some_and(|record| !deltas::is_delta(record))
+            });
         let confirms = update.records.is_empty()
             && update.version == position.version
             && position.term == update.term;

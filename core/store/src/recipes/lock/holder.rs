@@ -1,10 +1,13 @@
 //! Sends the requests that take, renew and end a lock or the claim of a job.
 
+mod prefetch;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use self::prefetch::Prefetch;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -90,6 +93,7 @@ struct Progress {
     may_be_finished: bool,
     /// Whether the application works under it, so that `close` must not give it to another process.
     is_running: bool,
+    prefetch: Prefetch,
 }
 
 /// The locks and claims of a store that are being acquired, held or released.
@@ -99,6 +103,8 @@ pub(crate) struct Locks {
     holders: Mutex<Option<BTreeMap<u64, Weak<Holder>>>>,
     /// Whether new claims are refused.
     is_closing: AtomicBool,
+    /// The jobs that wait for the next claim, oldest first.
+    prefetched: Mutex<Vec<Guard>>,
 }
 
 impl Locks {
@@ -106,6 +112,7 @@ impl Locks {
         Self {
             holders: Mutex::new(Some(BTreeMap::new())),
             is_closing: AtomicBool::new(false),
+            prefetched: Mutex::default(),
         }
     }
 
@@ -164,6 +171,7 @@ impl Locks {
             holder.waiter.leave(deadline).await;
         };
         join_all(holders.iter().map(release)).await;
+        self.prefetched.lock().clear();
     }
 }
 
@@ -481,6 +489,7 @@ impl Holder {
         let timeout = (self.ttl / 3).clamp(TIMEOUT_MIN, BACKGROUND_TIMEOUT_MAX);
         // An attempt to take the lock may still be in flight.
         drop(self.turn.lock().await);
+        self.expire_prefetched().await;
         self.waiter.leave(env.deadline(timeout)).await;
         loop {
             let next = self.life.lock().next(env.uptime());
@@ -609,6 +618,16 @@ impl Holder {
             partition: resolved.partition(&self.key),
             bucket: resolved.id,
         };
+        if let Request::Delete(_) = request
+            && let Some(next) = self.successor()
+        {
+            match Box::pin(self.finish_and_claim(request, next, &resolved, deadline)).await {
+                // The next job may be too large.
+                Err(error)
+                    if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {}
+                finished => return finished,
+            }
+        }
         let message = match request {
             Request::Cancel(name) => {
                 TransactRequest::cancel(resolved.id, name.clone(), deadline, trace)
@@ -631,12 +650,7 @@ impl Holder {
             (Request::Take, commands::Reply::Null) => return Ok(None),
             (Request::Take, commands::Reply::Array(replies)) => {
                 match <[_; 2]>::try_from(replies).map_err(|_| no_reply())? {
-                    job @ [commands::Reply::Bulk(_), _] => {
-                        let [due, serial, _] = numbers(&job[0])?;
-                        let mut progress = self.progress.lock();
-                        progress.job = Some([due, serial]);
-                        progress.undelivered = Some(job);
-                    }
+                    job @ [commands::Reply::Bulk(_), _] => self.receive_job(job)?,
                     [other, place] => {
                         self.waiter.place(shard, &place)?;
                         return Err(self.refusal(other.into_found()));
@@ -653,6 +667,14 @@ impl Holder {
             self.waiter.place(shard, &commands::Reply::Null)?;
         }
         Ok(version)
+    }
+
+    fn receive_job(&self, job: [commands::Reply; 2]) -> Result<()> {
+        let [due, serial, _] = numbers(&job[0])?;
+        let mut progress = self.progress.lock();
+        progress.job = Some([due, serial]);
+        progress.undelivered = Some(job);
+        Ok(())
     }
 
     /// The error of a holder that has to wait. `other` is the lock of another one.
