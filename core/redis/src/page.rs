@@ -61,6 +61,7 @@ pub(crate) fn damaged() -> Error {
 }
 
 /// Appends a number, seven bits in each byte.
+#[inline]
 pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number.to_le_bytes()[0] | 0x80);
@@ -77,6 +78,17 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 
 #[inline]
 pub(crate) fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    match **rest {
+        [number @ ..0x80, ref later @ ..] => {
+            *rest = later;
+            Some(number.into())
+        }
+        _ => take_long_number(rest),
+    }
+}
+
+#[inline(never)]
+fn take_long_number(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     let mut shift = 0;
     loop {
@@ -113,6 +125,7 @@ impl<'a> Reader<'a> {
         take_number(&mut self.rest).ok_or_else(damaged)
     }
 
+    #[inline]
     pub(crate) fn bytes(&mut self) -> Result<Bytes> {
         take_bytes(&mut self.rest)
             .map(|bytes| self.whole.slice_ref(bytes))

@@ -369,3 +369,71 @@ fn a_replica_is_unloaded_only_once_its_promise_is_on_disk() {
         .unwrap();
     assert!(!shard.is_idle(Lsn(current_term.0 - 1)) && shard.is_idle(current_term));
 }
+
+/// Sends a page of a copy in which each key has a large value, or is deleted. Returns the table that it has finished.
+fn copy(
+    shard: &Shard,
+    records: &[(&'static str, bool)],
+    to: Option<&'static str>,
+    engine: &dyn Engine,
+) -> Option<Box<Table>> {
+    let page = Page {
+        token: progress(shard, engine).token,
+        to: to.map(Bytes::from),
+        ..Page::default()
+    };
+    let record = Record {
+        version: Time(1),
+        expiry: None,
+        value: vec![1; 400_000].into(),
+    }
+    .encode();
+    let records = records
+        .iter()
+        .map(|(key, exists)| (Bytes::from(*key), exists.then(|| record.clone())));
+    let update = Update {
+        records: records.collect(),
+        ..update(shard, at(1), 2, Some(page))
+    };
+    shard.update(&update, first_epoch, engine).unwrap().table
+}
+
+#[tokio::test]
+async fn a_copy_counts_only_once_its_table_is_added_and_keeps_later_deletes() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = &DiskEngine::open(
+        directory.path(),
+        DiskSettings::new(&Settings::default(), "boot"),
+    )
+    .unwrap();
+    let id = empty().0.id;
+    let shard = load(id, engine);
+    assert!(copy(&shard, &[("a", true), ("b", true)], Some("c"), engine).is_none());
+    let table = copy(&shard, &[("a", false), ("c", true)], None, engine).unwrap();
+    let positions_after_a_crash = || {
+        let sections = load(id, engine).state.into_inner().sections;
+        sections
+            .iter()
+            .map(|section| section.position)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(positions_after_a_crash(), [None]);
+    assert!(
+        shard
+            .state
+            .lock()
+            .replace_log(id, Backlog::default(), Batch::new(), engine)
+            .is_err()
+    );
+
+    shard.add_table(table, engine).await.unwrap();
+    assert_eq!(positions_after_a_crash(), [Some(at(2)), None]);
+    assert!(copy(&shard, &[], None, engine).is_none());
+    let state = shard.state.lock();
+    assert_eq!(state.whole_position(), Some(at(2)));
+    assert_eq!(
+        [b"a", b"b", b"c"].map(|key| state.read(id, key, engine).unwrap().is_some()),
+        [false, true, true]
+    );
+    assert!(engine.stats().log_bytes < 100_000);
+}

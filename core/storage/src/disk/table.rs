@@ -129,9 +129,13 @@ impl Slot {
     /// Replaces the value, in place if its size stays the same.
     fn replace(&mut self, key: &[u8], change: Change<'_>) {
         let (_, inline) = self.bytes.split_at_mut(self.key_bytes);
-        match (&self.value, change) {
+        match (&mut self.value, change) {
             (Value::Inline, Change::Copy(value)) if value.len() == inline.len() => {
                 inline.copy_from_slice(value);
+            }
+            (Value::Base(old), Change::Edit(value)) => **old = buffer::copy(value),
+            (Value::Large(old), Change::Copy(value)) if value.len() > INLINE_BYTES_MAX => {
+                **old = buffer::copy(value)
             }
             _ => *self = Self::new(self.hash, key, change),
         }
