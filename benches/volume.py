@@ -126,7 +126,7 @@ def measure(cluster):
         lost = safe - {key for key, _ in db.scan(prefix="load:")}
         pairs = itertools.zip_longest(db.scan(prefix="data:"), map(item, range(KEYS)))
         wrong = sum(found != expected for found, expected in pairs)
-    late = sum("hand" in line and "ERROR" in line for one in cluster.former for line in one.log.read_text().splitlines())
+    late = sum("without having handed over" in member.log.read_text() for member in cluster.former)
     print(f"{len(lost)} of {len(safe)} puts are lost, {wrong} of {KEYS} values are wrong, {late} handovers have failed")
     return not lost and not wrong and not late and run.peak_bytes() <= MEMORY_BYTES
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -97,3 +98,22 @@ def test_a_cache_frees_the_pages_of_a_replaced_collection(node: ringkeep.Node, c
     while node.metrics()["cache_bytes"] != len("listv"):
         assert time.monotonic() < deadline
         time.sleep(0.1)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_commands_on_many_large_values_do_not_hold_them_all(run: Run, port: int, tmp_path: Path) -> None:
+    code = """
+        import contextlib, pathlib, re, sys, redis, ringkeep
+        config = {"redis": {"listen": f"127.0.0.1:{sys.argv[2]}"}, "memory_bytes": 128 << 20, "timeout_ms": 60_000}
+        with ringkeep.open(sys.argv[1], config=config):
+            client = redis.Redis("127.0.0.1", int(sys.argv[2]), socket_timeout=120)
+            keys = list(range(200))
+            for key in keys:
+                client.set(key, b"v" * 1_000_000), client.hset("h", key, b"v" * 1_000_000)
+            for read in (lambda: client.mget(keys), lambda: client.hmget("h", keys)):
+                with contextlib.suppress(redis.ResponseError):
+                    read()
+            assert len(client.hkeys("h")) == 200 and len(client.pipeline().keys().execute()[0]) == 201
+            print(re.search(r"VmHWM:\\s+(\\d+)", pathlib.Path("/proc/self/status").read_text())[1])
+    """
+    assert int(run(code, str(tmp_path), str(port)).stdout) < 200 << 10

@@ -79,3 +79,21 @@ def test_an_async_loop_finishes_its_jobs_and_a_cancellation_is_no_attempt() -> N
             assert (await mail.stats())[:3] == (0, 0, 0)
 
     asyncio.run(main())
+
+
+def test_the_job_that_done_has_claimed_returns_unless_the_loop_takes_it(node: ringkeep.Node) -> None:
+    queue = node.queue("mail")
+    for value in "abcd":
+        queue.push(value)
+    jobs = queue.jobs()
+    assert [next(jobs).value, (job := next(jobs)).value] == [b"a", b"b"]
+    job.done()
+    with ringkeep.connect(f"ringkeep://{node.address}", timeout=TIMEOUT) as other:
+        claims = [other.queue("mail").claim(wait=TIMEOUT) for _ in range(2)]
+        assert sorted((claim.value, claim.attempts) for claim in claims) == [(b"c", 1), (b"d", 1)]
+        for claim in claims:
+            claim.release()
+    for job in queue.jobs():
+        job.done()
+        break
+    assert queue.stats()[:3] == (1, 0, 0)

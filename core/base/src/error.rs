@@ -171,7 +171,10 @@ pub enum Detail {
         found: Option<(Bytes, u64)>,
     },
     /// `InvalidArgument`: the replies to a request exceed a message, or the limit that its sender has set.
-    RepliesTooLarge,
+    RepliesTooLarge {
+        /// Their size, if this node knows it.
+        bytes: Option<usize>,
+    },
 
     /// `Locked`: the node has left its cluster, or was removed.
     FormerMember,
@@ -317,7 +320,7 @@ impl Error {
     /// Whether it has `Detail::RepliesTooLarge`. A port may then run the request again, with a higher limit.
     #[must_use]
     pub fn exceeds_reply(&self) -> bool {
-        matches!(self.0.detail, Detail::RepliesTooLarge)
+        matches!(self.0.detail, Detail::RepliesTooLarge { .. })
     }
 
     /// Whether a write may have been applied. False only if certainly nothing was stored.

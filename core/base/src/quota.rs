@@ -100,6 +100,7 @@ impl Pool {
             usage: Usage::new(self.quota_bytes),
             requests: AtomicUsize::new(0),
             waiting: tokio::sync::Mutex::default(),
+            served: AtomicU64::new(0),
         })
     }
 
@@ -125,6 +126,8 @@ pub struct Quota {
     requests: AtomicUsize,
     /// The queue of its requests that need a larger room.
     waiting: tokio::sync::Mutex<()>,
+    /// How many of them have got one.
+    served: AtomicU64,
 }
 
 #[derive(Debug)]

@@ -14,6 +14,8 @@ use ringkeep_base::inner;
 
 /// The start of each head. No string may begin with it.
 const MARK: &[u8] = b"\xFFringkeep\x00\x9C\x4E\xD1\x27\xB8";
+/// The bytes at the start of a value that tell its type.
+pub const TYPE_BYTES: usize = MARK.len() + 1;
 /// The error of Ringkeep's own API for a key that holds a collection.
 pub const NOT_A_STRING: &str = "the key holds a hash, list, set or stream of a Redis client: use it through the Redis \
     port, or take another key";

@@ -93,7 +93,7 @@ pub(crate) fn discard(view: &mut dyn View, call: &Call) -> Done {
     let limit = usize::try_from(records_max).unwrap_or(usize::MAX);
     // It is longer than any key.
     let end = bytes::Bytes::from_static(&[u8::MAX; 8_192]);
-    let records = view.range(call.argument(0), &end, limit)?;
+    let records = view.range(call.argument(0), &end, limit, 0)?;
     for (key, _) in records
         .iter()
         .filter(|(_, found)| found.version.0 <= version)

@@ -216,7 +216,7 @@ impl<'a> Queue<'a> {
         let from = kind.key(self.name, [due, number.saturating_add(1)])?;
         let found = self
             .view
-            .range(&from, &kind.key(self.name, [u64::MAX])?, limit)?;
+            .range(&from, &kind.key(self.name, [u64::MAX])?, limit, usize::MAX)?;
         found
             .into_iter()
             .map(|(key, found)| Ok((suffix(&key)?, found.value)))
@@ -255,7 +255,7 @@ impl<'a> Queue<'a> {
             })
         };
         self.view
-            .range(&from, &to, TIMERS_MAX)?
+            .range(&from, &to, TIMERS_MAX, usize::MAX)?
             .into_iter()
             .map(decode)
             .collect()

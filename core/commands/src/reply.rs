@@ -17,8 +17,8 @@ pub const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
 /// The error for replies that exceed a message, or the limit of their request.
 #[must_use]
 pub fn replies_too_large() -> Error {
-    let text = "the results of the transaction exceed limits.frame_bytes: read fewer keys at once";
-    Error::invalid(text).with_detail(Detail::RepliesTooLarge)
+    let text = "the results of the transaction exceed limits.frame_bytes, or their share of memory_bytes: read fewer keys at once";
+    Error::invalid(text).with_detail(Detail::RepliesTooLarge { bytes: None })
 }
 
 /// The replies to the commands of a transaction, in their order.
@@ -158,6 +158,25 @@ impl Reply {
                 *value = buffer::copy(value);
             }
         });
+    }
+
+    /// Collects values into an array.
+    ///
+    /// # Errors
+    /// The first error of a value, or `replies_too_large` as soon as they exceed this size.
+    pub fn values_within(
+        mut bytes_max: usize,
+        values: impl Iterator<Item = Result<Self, Error>>,
+    ) -> Done {
+        let mut array = Vec::new();
+        for value in values {
+            let value = value?;
+            bytes_max = bytes_max
+                .checked_sub(value.bytes().map_or(0, Bytes::len))
+                .ok_or_else(replies_too_large)?;
+            array.push(value);
+        }
+        Ok(Self::Array(array))
     }
 
     /// Creates an error with the code `ERR`.

@@ -57,11 +57,13 @@ pub(crate) fn get(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn mget(view: &mut dyn View, call: &Call) -> Done {
-    let string = |found: Option<FoundValue>| {
-        Reply::found(found.filter(|found| !is_collection(&found.value)))
-    };
-    let values = call.keys().map(|key| view.get(key).map(string));
-    Ok(Reply::Array(values.collect::<Result<_, _>>()?))
+    let bytes_max = view.hold(0)?;
+    let values = call.keys().map(|key| {
+        Ok(Reply::found(
+            view.get(key)?.filter(|found| !is_collection(&found.value)),
+        ))
+    });
+    Reply::values_within(bytes_max, values)
 }
 
 pub(crate) fn strlen(view: &mut dyn View, call: &Call) -> Done {

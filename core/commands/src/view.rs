@@ -65,7 +65,7 @@ pub trait View {
         Ok(false)
     }
 
-    /// Returns the first keys with `from <= key < to` and their values, at most `limit`.
+    /// Returns the first keys with `from <= key < to` and their values, at most `limit`. Longer values are cut.
     ///
     /// # Errors
     /// The same as for `get`. Only the view of a leader has ranges.
@@ -74,6 +74,7 @@ pub trait View {
         _from: &Bytes,
         _to: &Bytes,
         _limit: usize,
+        _value_bytes_max: usize,
     ) -> Result<Vec<(Bytes, FoundValue)>> {
         Err(needs_leader())
     }

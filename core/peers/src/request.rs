@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use ringkeep_base::Settings;
+use ringkeep_base::error::Detail;
 
 use super::router::unexpected;
 use ringkeep_base::env::Deadline;
@@ -275,7 +276,8 @@ impl ReadRequest {
     /// `InvalidArgument` with `Detail::RepliesTooLarge`.
     pub fn check_reply(&self, bytes: usize) -> Result<()> {
         if bytes > self.reply_bytes_max as usize {
-            return Err(ringkeep_commands::replies_too_large());
+            let detail = Detail::RepliesTooLarge { bytes: Some(bytes) };
+            return Err(ringkeep_commands::replies_too_large().with_detail(detail));
         }
         Ok(())
     }

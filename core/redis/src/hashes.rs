@@ -14,6 +14,8 @@ use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Decimal, Done, Reply, Stop, ValueError, number};
 
+const INSERTION_BYTES_MAX: usize = 10;
+
 /// The number of the insertion in a stored value.
 pub(crate) fn insertion_of(mut stored: &[u8]) -> u64 {
     take_number(&mut stored).unwrap_or(0)
@@ -90,19 +92,31 @@ pub(crate) fn hstrlen(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 pub(crate) fn hmget(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut hash = open(cx, args)?;
-    let values = args
-        .from(1)
-        .iter()
-        .map(|field| get(cx, &mut hash, field).map(Reply::value));
-    Ok(Reply::Array(values.collect::<Result<_>>()?))
+    let bytes_max = cx.view.hold(0)?;
+    let values = args.from(1).iter().map(|field| {
+        let mut value = Reply::value(get(cx, &mut hash, field)?);
+        value.detach();
+        Ok(value)
+    });
+    Reply::values_within(bytes_max, values)
 }
 
-/// `HGETALL`, `HKEYS` and `HVALS`.
+pub(crate) fn hkeys(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let mut entries = open(cx, args)?.names_with_short_values(cx, INSERTION_BYTES_MAX)?;
+    members::sort(Type::Hash, &mut entries);
+    Ok(Reply::Array(
+        entries
+            .into_iter()
+            .map(|(field, _)| Reply::Bulk(field))
+            .collect(),
+    ))
+}
+
+/// `HGETALL` and `HVALS`.
 pub(crate) fn hgetall(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let entries = members::all(cx, args.at(0), Type::Hash)?.into_iter();
     let pairs = entries.map(|(field, stored)| (Reply::Bulk(field), Reply::Bulk(value_of(&stored))));
     Ok(match cx.name {
-        "hkeys" => Reply::Array(pairs.map(|(field, _)| field).collect()),
         "hvals" => Reply::Array(pairs.map(|(_, value)| value).collect()),
         _ => Reply::Map(pairs.collect()),
     })

@@ -1,6 +1,7 @@
 //! The commands that move keys of any type, and those that list the keys of a colocated bucket within a transaction.
 
 use bytes::Bytes;
+use ringkeep_commands::collections::TYPE_BYTES;
 
 use super::arguments::{Args, refusal, syntax_error};
 use super::collection::{Collection, delete};
@@ -138,7 +139,7 @@ fn list(cx: &mut Context<'_>, pattern: &[u8], kind: Option<&Bytes>) -> Result<Ve
     let mut from = Bytes::copy_from_slice(prefix);
     let end = Bytes::from_static(inner::MARK);
     loop {
-        let page = cx.view.range(&from, &end, PAGE_KEYS)?;
+        let page = cx.view.range(&from, &end, PAGE_KEYS, TYPE_BYTES)?;
         for (key, found) in page.iter().filter(|(key, _)| key.starts_with(prefix)) {
             let has_type = kind
                 .is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(&found.value).as_bytes()));

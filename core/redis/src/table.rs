@@ -146,7 +146,7 @@ pub static COMMANDS: &[Command] = &[
     extension("hgetall", 2, Keys::First, hashes::hgetall, "hash", "readonly", "Returns all fields and values."),
     extension("hincrby", 4, Keys::First, hashes::hincrby, "hash", "write denyoom fast", "Adds an integer to a field."),
     extension("hincrbyfloat", 4, Keys::First, hashes::hincrbyfloat, "hash", "write denyoom fast", "Adds a decimal number to a field."),
-    extension("hkeys", 2, Keys::First, hashes::hgetall, "hash", "readonly", "Returns all fields."),
+    extension("hkeys", 2, Keys::First, hashes::hkeys, "hash", "readonly", "Returns all fields."),
     extension("hlen", 2, Keys::First, members::len, "hash", "readonly fast", "Counts the fields."),
     extension("hmget", -3, Keys::First, hashes::hmget, "hash", "readonly fast", "Returns the values of fields."),
     extension("hmset", -4, Keys::First, hashes::hset, "hash", "write denyoom fast", "Sets fields."),

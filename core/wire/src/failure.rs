@@ -27,7 +27,7 @@ const DETAIL_OLD_DIRECTORY: u8 = 7;
 /// The tag of a detail without data.
 fn plain_tag(detail: &Detail) -> u8 {
     match detail {
-        Detail::RepliesTooLarge => DETAIL_REPLIES_TOO_LARGE,
+        Detail::RepliesTooLarge { .. } => DETAIL_REPLIES_TOO_LARGE,
         Detail::FormerMember => DETAIL_FORMER_MEMBER,
         Detail::ForeignCluster => DETAIL_FOREIGN_CLUSTER,
         Detail::OldDirectory => DETAIL_OLD_DIRECTORY,
@@ -38,7 +38,7 @@ fn plain_tag(detail: &Detail) -> u8 {
 fn plain_detail(tag: u8) -> Option<Detail> {
     match tag {
         DETAIL_NONE => Some(Detail::None),
-        DETAIL_REPLIES_TOO_LARGE => Some(Detail::RepliesTooLarge),
+        DETAIL_REPLIES_TOO_LARGE => Some(Detail::RepliesTooLarge { bytes: None }),
         DETAIL_FORMER_MEMBER => Some(Detail::FormerMember),
         DETAIL_FOREIGN_CLUSTER => Some(Detail::ForeignCluster),
         DETAIL_OLD_DIRECTORY => Some(Detail::OldDirectory),

@@ -232,6 +232,10 @@ fn a_bucket_is_exported_and_imported() {
         .json();
     assert_eq!((&done["keys"], &done["values"]), (&2.into(), &2.into()));
     assert_eq!(other.run(&["scan", "-b", "copy"]).ok(), "a\t1\nb\t2\n");
+    other
+        .run_with(&["import"], br#"{"key":"short","value":"form"}"#)
+        .ok();
+    assert_eq!(other.run(&["scan"]).ok(), "short\tform\n");
     for line in ["{}", r#"{"key":"","values":[{"value":"1"}]}"#] {
         let wrong = other.run_with(&["import"], format!("{lines}{line}").as_bytes());
         assert_eq!(wrong.code, 2);

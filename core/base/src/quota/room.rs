@@ -9,6 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Charge, Holder, Quota};
 use crate::Result;
+use crate::error::{Detail, Error};
 
 /// The smallest room. The charge for a request covers it.
 const SMALL_BYTES: usize = 4 << 10;
@@ -64,6 +65,28 @@ impl Room {
     #[must_use]
     pub fn is_largest(&self) -> bool {
         self.reply_bytes_max == u32::MAX
+    }
+
+    /// Like `grow`, but to the size that the error of the last attempt names.
+    ///
+    /// # Errors
+    /// `Overloaded` if there is no room in time.
+    pub async fn grow_after(self, excess: &Error, wait_max: Duration) -> Result<Self> {
+        let Detail::RepliesTooLarge {
+            bytes: Some(needed),
+        } = *excess.detail()
+        else {
+            return self.grow(wait_max).await;
+        };
+        // Each attempt at least doubles the room, so a value that grows needs few.
+        let bytes = needed.max(self.reply_bytes_max as usize).saturating_mul(2);
+        if bytes >= LARGE_BYTES {
+            return self.grow(wait_max).await;
+        }
+        let quota = Arc::clone(self.charge.quota());
+        let expected = self.expected;
+        drop(self);
+        quota.wait_for(expected, bytes, wait_max).await
     }
 
     /// Frees this room, and waits for a larger one.
@@ -160,11 +183,18 @@ impl Quota {
                 _permit,
             }
         };
-        pool.env
-            .deadline(wait_max)
-            .limit(reserve)
-            .await
-            .map_err(|_| self.refuse())
+        let mut reserve = std::pin::pin!(reserve);
+        // The wait goes on while the queue moves. A refused request would come again, and read its value again.
+        loop {
+            let served = self.served.load(Relaxed);
+            if let Ok(room) = pool.env.deadline(wait_max).limit(reserve.as_mut()).await {
+                self.served.fetch_add(1, Relaxed);
+                return Ok(room);
+            }
+            if self.served.load(Relaxed) == served {
+                return Err(self.refuse());
+            }
+        }
     }
 }
 

@@ -82,6 +82,11 @@ impl InFlightLimit {
         minted
     }
 
+    /// Whether records with large siblings have used up their memory.
+    pub(super) fn lacks_memory(&self) -> bool {
+        self.siblings.is_used_up()
+    }
+
     /// The number of permits that requests hold.
     pub(super) fn taken(&self) -> usize {
         (self.permits_max as usize).saturating_sub(self.free.available_permits())
@@ -113,7 +118,7 @@ impl Coordinator {
     ) -> Option<InFlightPermit> {
         if self.is_alone(replicas) {
             Some(None)
-        } else if self.in_flight.siblings.is_used_up() {
+        } else if self.in_flight.lacks_memory() {
             None
         } else {
             self.in_flight.take_now(sent_bytes(request)).map(Some)
@@ -136,23 +141,33 @@ impl Coordinator {
             .in_flight
             .take(sent_bytes(request), request.deadline)
             .await?;
-        if self.in_flight.siblings.is_used_up() && self.has_large_record(replicas, request).await {
-            while self.in_flight.siblings.is_used_up() {
+        Ok(Some(permit))
+    }
+
+    /// Waits until there is memory for the siblings of a write. Mint it without another wait, because only that counts them.
+    pub(super) async fn wait_for_siblings(
+        &self,
+        replicas: &KeyReplicas,
+        request: &WriteRequest,
+    ) -> Result<()> {
+        if self.in_flight.lacks_memory()
+            && !self.is_alone(replicas)
+            && self.has_large_record(replicas, request)
+        {
+            while self.in_flight.lacks_memory() {
                 if request.deadline.passed() {
                     return Err(overloaded());
                 }
                 self.context.env.sleep(POLL_INTERVAL).await;
             }
         }
-        Ok(Some(permit))
+        Ok(())
     }
 
     /// Whether the stored record is much larger than a write, which may keep it as a sibling.
-    async fn has_large_record(&self, replicas: &KeyReplicas, request: &WriteRequest) -> bool {
+    fn has_large_record(&self, replicas: &KeyReplicas, request: &WriteRequest) -> bool {
         let replica = &self.context.replica;
-        replica
-            .prefetch(replicas.copy, request.bucket, &request.key)
-            .await;
+
         let covered = sent_bytes(request) as u64 + UNCOUNTED_BYTES;
         // The write itself reports a failed read.
         let stored = replica.read(replicas.copy, request.bucket, &request.key);

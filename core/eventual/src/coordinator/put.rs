@@ -165,10 +165,11 @@ impl Coordinator {
     /// Mints, stores and sends all queued writes.
     fn begin_queued(&self) {
         let queued = std::mem::take(&mut *self.queued.lock());
+        let mints = queued.iter().map(|queued| &queued.write.mint);
         let results = self
             .context
             .replica
-            .mint_all(queued.iter().map(|queued| &queued.write.mint));
+            .mint_all(mints.take_while(|_| !self.in_flight.lacks_memory()));
         let mut results = results.into_iter();
         for Queued { write, done } in queued {
             let begun = results
@@ -211,6 +212,11 @@ impl Coordinator {
             self.read_before_write(&replicas, request).await?;
         }
         let permit = self.permit(&replicas, request).await?;
+        self.context
+            .replica
+            .prefetch(replicas.copy, request.bucket, &request.key)
+            .await;
+        self.wait_for_siblings(&replicas, request).await?;
         let (replicas, requirement) = self.replicas_of(request)?;
         let minted = self
             .mint(&self.mint_of(request, &replicas), request.deadline)
@@ -381,10 +387,6 @@ impl Coordinator {
     }
 
     async fn mint(&self, mint: &Mint, deadline: Deadline) -> Result<Minted> {
-        self.context
-            .replica
-            .prefetch(mint.copy, mint.bucket, &mint.key)
-            .await;
         loop {
             if deadline.passed() {
                 return Err(Error::new(

@@ -82,7 +82,7 @@ fn all_answers() -> Vec<Result<Answer>> {
         answers.push(Ok(Answer::Failed(error(ErrorKind::Closed))));
         answers.push(Ok(Answer::Failed(error(ErrorKind::ClockSkew))));
         answers.push(Ok(Answer::Failed(
-            error(ErrorKind::InvalidArgument).with_detail(Detail::RepliesTooLarge),
+            error(ErrorKind::InvalidArgument).with_detail(Detail::RepliesTooLarge { bytes: None }),
         )));
         answers.push(Ok(Answer::Failed(ringkeep_commands::replies_too_large())));
     }

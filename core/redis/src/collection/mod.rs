@@ -431,6 +431,33 @@ impl Collection {
         Ok(entries)
     }
 
+    /// All names, each with the start of its value. They keep no page in memory.
+    pub(crate) fn names_with_short_values(
+        &mut self,
+        cx: &mut Context<'_>,
+        value_bytes_max: usize,
+    ) -> Result<Vec<Entry>> {
+        let count = index(self.names.len);
+        cx.view.work(count.saturating_mul(ENTRY_WORK))?;
+        let mut bytes_left = cx.view.hold(count * ITEM_BYTES)?;
+        let mut entries = Vec::with_capacity(count);
+        self.pager.visit(
+            cx.view,
+            &self.names,
+            &(0..self.names.len),
+            &mut |_, slot| {
+                let name = slot.key.get(HASH_BYTES..).unwrap_or_default();
+                let value = slot.value.get(..value_bytes_max).unwrap_or(slot.value);
+                bytes_left = bytes_left
+                    .checked_sub(name.len())
+                    .ok_or_else(ringkeep_commands::replies_too_large)?;
+                entries.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+                Ok(())
+            },
+        )?;
+        Ok(entries)
+    }
+
     /// The fields of a hash or the members of any set with these ranks, and their values.
     pub(crate) fn members(
         &mut self,
@@ -585,7 +612,7 @@ fn new_pages(view: &mut dyn View, key: &Bytes) -> Result<Pages> {
         name: key.clone(),
     };
     while !view
-        .range(&pages.anchor(0)?, &pages.anchor(u64::MAX)?, 1)?
+        .range(&pages.anchor(0)?, &pages.anchor(u64::MAX)?, 1, 0)?
         .is_empty()
     {
         pages.id += 1;
@@ -618,7 +645,7 @@ pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
         keep_pages(view, &pages, &owner)?;
         return Ok(Reply::Ok);
     } else {
-        let found = view.range(&pages.page(0)?, &pages.page(u64::MAX)?, index(most))?;
+        let found = view.range(&pages.page(0)?, &pages.page(u64::MAX)?, index(most), 0)?;
         ringkeep_base::planted!(PagesLeak => let found = found.iter().skip(1).cloned().collect::<Vec<_>>());
         for (key, _) in &found {
             view.delete(key)?;

@@ -49,6 +49,7 @@ impl View for Shard {
         from: &Bytes,
         to: &Bytes,
         limit: usize,
+        _: usize,
     ) -> Result<Vec<(Bytes, FoundValue)>> {
         let records = self.records.range(from.clone()..to.clone()).take(limit);
         Ok(records

@@ -135,7 +135,7 @@ impl Slot {
             }
             (Value::Base(old), Change::Edit(value)) => **old = buffer::copy(value),
             (Value::Large(old), Change::Copy(value)) if value.len() > INLINE_BYTES_MAX => {
-                **old = buffer::copy(value)
+                **old = buffer::copy(value);
             }
             _ => *self = Self::new(self.hash, key, change),
         }

@@ -207,7 +207,7 @@ impl Serving {
             {
                 break;
             }
-            room = match room.grow(ROOM_WAIT_MAX).await {
+            room = match room.grow_after(error, ROOM_WAIT_MAX).await {
                 Ok(larger) => larger,
                 Err(error) => return Response::Failed(error.maybe_applied_if(is_uncertain)),
             };
