@@ -129,6 +129,13 @@ fn sections(shard: &Shard, engine: &dyn Engine) -> Vec<(Bytes, Option<u64>)> {
 #[test]
 fn a_catch_up_continues_after_a_restart() {
     let (shard, engine) = empty();
+    // A replica with data gets no table.
+    let mut batch = Batch::new();
+    batch.put(
+        keys::record(shard.id, shard.state.lock().hard_state.generation, b"z"),
+        Bytes::new(),
+    );
+    engine.apply(batch).unwrap();
     next_page(&shard, Some("m"), 5, &engine);
     next_page(&shard, Some("c"), 7, &engine);
     let shard = load(shard.id, &engine);
@@ -137,13 +144,13 @@ fn a_catch_up_continues_after_a_restart() {
         [
             ("".into(), Some(7)),
             ("c".into(), Some(5)),
-            ("m".into(), Some(0))
+            ("m".into(), None)
         ]
     );
     next_page(&shard, Some("m"), 8, &engine);
     assert_eq!(
         sections(&shard, &engine),
-        [("".into(), Some(8)), ("m".into(), Some(0))]
+        [("".into(), Some(8)), ("m".into(), None)]
     );
     assert_eq!(next_page(&shard, None, 9, &engine), Updated::Done);
     let shard = load(shard.id, &engine);

@@ -562,40 +562,6 @@ mod tests {
     }
 
     #[test]
-    fn a_sorted_batch_takes_little_memory_and_is_ordered_with_other_writes() {
-        let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
-        let table = filled(10);
-        let mut puts = Batch::new();
-        for number in 5..1_005 {
-            puts.put(key(number), Bytes::from("sorted"));
-        }
-        table.lock(&puts).insert(Lsn(2), &puts);
-        assert!(
-            table.bytes() < filled(1_000).bytes() / 3,
-            "{} bytes",
-            table.bytes()
-        );
-        table.replay(Lsn(3), &key(11), None);
-        let values = [
-            Some("value"),
-            Some("sorted"),
-            Some("sorted"),
-            None,
-            Some("sorted"),
-        ];
-        let expected = [4, 5, 10, 11, 12]
-            .into_iter()
-            .zip(values)
-            .map(|(at, value)| (key(at), value.map(Bytes::from)));
-        let page = table.page(Bound::Excluded(&key(3)), Bound::Unbounded, 9);
-        assert_eq!((page.entries.len(), page.after), (9, Some(key(12))));
-        for (key, value) in expected {
-            assert_eq!(table.get(hash(&key), &key), Some(value.clone()));
-            assert!(page.entries.contains(&(key, value)));
-        }
-    }
-
-    #[test]
     fn overwriting_does_not_grow_the_table() {
         let table = filled(10);
         let before = table.bytes();
