@@ -97,3 +97,12 @@ def test_the_job_that_done_has_claimed_returns_unless_the_loop_takes_it(node: ri
         job.done()
         break
     assert queue.stats()[:3] == (1, 0, 0)
+
+
+@pytest.mark.parametrize(("value", "max_attempts"), [("small", 1), ("large" * 200, 5)], ids=["last attempt", "large"])
+def test_done_claims_no_job_that_could_die_unseen(node: ringkeep.Node, value: str, max_attempts: int) -> None:
+    queue = node.queue("mail", max_attempts=max_attempts)
+    queue.push("first"), queue.push(value)
+    jobs = queue.jobs()
+    next(jobs).done()
+    assert queue.stats()[:3] == (1, 0, 0)

@@ -32,7 +32,7 @@ pub use decimal::Decimal;
 pub use lines::{Demand, GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
 pub use locks::{LOCK_MARK, PERMITS_MAX};
 pub use packed::{Inner, frees_space, pack, unpack};
-pub use queues::{Ending, check_delay};
+pub use queues::{Ending, PREFETCHES, check_delay};
 pub use reply::{
     Done, NOT_AN_INTEGER, Outcome, Replies, Reply, Stop, ValueError, replies_too_large,
 };

@@ -38,6 +38,12 @@ const DELETED_BYTES_MAX: usize = 1 << 20;
 /// Further stops count as attempts, because the job itself may end its workers.
 const STOPS_MAX: u64 = 25;
 
+/// The mode of a claim that no worker has asked for yet. It only takes a small job that was never claimed, and that has
+/// further attempts. So a job never dies unseen.
+pub const PREFETCHES: u64 = 2;
+/// The log keeps the reply for such a job, so a repeated request always gets it.
+const PREFETCHED_BYTES_MAX: usize = 900;
+
 /// How a claim ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
@@ -430,14 +436,17 @@ pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
     Ok(Reply::Bulk(pack(id)))
 }
 
-/// The second argument has the holder, the lease in milliseconds, the most attempts, and 1 if the worker waits. The
-/// third is its ticket. The reply has the id and the attempts, and then the value. Without a job, it has null and the
+/// The second argument has the holder, the lease in milliseconds, the most attempts, and 1 if the worker waits, or
+/// `PREFETCHES`. The third is its ticket. The reply has the id and the attempts, and then the value. Without a job, it has null and the
 /// waiter's place. It is only null if more timers are due, so that the caller has to repeat the command.
 pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
-    let [holder, lease_ms, attempts_max, waits] = unpack(call.argument(1))?;
+    let [holder, lease_ms, attempts_max, mode] = unpack(call.argument(1))?;
     let ticket = Ticket::unpack(call.argument(2))?;
     let mut queue = Queue::load(view, call)?;
     let due = queue.due_timers()?;
+    if mode == PREFETCHES && (attempts_max < 2 || !due.is_empty()) {
+        return Ok(Reply::Null);
+    }
     let is_unfinished = due.len() == TIMERS_MAX;
     // Whether the queue must be stored even if there is no job: for its timers, its clock or its floor.
     let is_changed = !due.is_empty()
@@ -447,6 +456,9 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     let mut next_due = u64::MAX;
     if job.is_none() {
         match queue.first_fresh()? {
+            Some((_, value)) if mode == PREFETCHES && value.len() > PREFETCHED_BYTES_MAX => {
+                return Ok(Reply::Null);
+            }
             Some((id @ [due, _], value)) if due <= queue.now => {
                 queue.head = id;
                 queue.fresh -= 1;
@@ -488,7 +500,7 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
         };
         let unix_ms = queue.view.now_ms();
         let lines = queue.view.lines()?;
-        let place = lines.join(&queue.key, ticket, waits != 0, unix_ms)?;
+        let place = lines.join(&queue.key, ticket, mode == 1, unix_ms)?;
         lines.set_alarm(&queue.key, next_due - queue.now);
         return Ok(Reply::Array(vec![Reply::Null, place]));
     };

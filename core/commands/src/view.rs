@@ -127,6 +127,11 @@ pub trait View {
         Ok(usize::MAX)
     }
 
+    /// Whether the running command may keep this many further bytes that it could read again.
+    fn may_cache(&mut self, _bytes: usize) -> bool {
+        true
+    }
+
     /// Writes a value.
     ///
     /// # Errors

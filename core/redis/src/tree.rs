@@ -18,9 +18,6 @@ use ringkeep_commands::{Expiry, View};
 pub(crate) const ENTRY_WORK: usize = 256;
 /// The work of passing a slot.
 const SLOT_WORK: usize = 16;
-/// A command reads larger or further pages again, so that they do not pile up in memory.
-const KEPT_PAGE_BYTES_MAX: usize = 4 << 10;
-const KEPT_PAGES_MAX: usize = 8_192;
 
 /// A key and a value. In a list, all keys are empty.
 pub(crate) type Entry = (Bytes, Bytes);
@@ -126,10 +123,7 @@ impl Pager {
                 let key = self.pages.as_ref().ok_or_else(damaged)?.page(slot.child)?;
                 let found = view.get(&key)?.ok_or_else(damaged)?;
                 let page = Page::decode(found.value)?;
-                if keeps
-                    && page.body.len() <= KEPT_PAGE_BYTES_MAX
-                    && self.cache.len() < KEPT_PAGES_MAX
-                {
+                if keeps && view.may_cache(page.body.len()) {
                     self.cache.insert(slot.child, Cached::Read(page.clone()));
                 }
                 page

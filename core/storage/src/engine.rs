@@ -445,6 +445,14 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// `Corruption` if the data on disk is damaged, `Io`, `Closed`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
 
+    /// The size of a key's value, or 0. It reads only the start of a large one.
+    ///
+    /// # Errors
+    /// The same as for `get`.
+    fn value_bytes(&self, key: &[u8]) -> Result<usize> {
+        Ok(self.get(key)?.map_or(0, |value| value.len()))
+    }
+
     /// Whether recent disk reads were so slow that an event-loop or runtime thread should not do them itself.
     fn is_slow(&self) -> bool {
         false

@@ -24,6 +24,8 @@ use ringkeep_storage::key::after;
 const WORK_BYTES_MAX: usize = 33 << 20;
 /// The same in a colocated bucket. Each command on a collection needs some pages.
 const COLOCATED_WORK_BYTES_MAX: usize = 256 << 20;
+/// The most bytes of the pages that a command keeps after it has read them.
+const CACHED_BYTES_MAX: usize = 24 << 20;
 /// The work of one lookup in the engine, in bytes.
 const LOOKUP_BYTES: usize = 2 << 10;
 /// A transaction adds up its changes again after it has written this many bytes.
@@ -126,6 +128,7 @@ struct ShardView<'a> {
     /// The memory of the running command.
     held: usize,
     held_max: usize,
+    cached: usize,
 }
 
 /// Runs commands. `read` returns the stored record of a key. Returns
@@ -163,6 +166,7 @@ pub(crate) fn execute_at<'a>(
         fetched: 0,
         unchecked: 0,
         held: 0,
+        cached: 0,
         held_max: room.command_bytes,
     };
     let outcome = commands::execute(calls, &mut view, |reply| room.reserve(reply));
@@ -413,6 +417,7 @@ impl View for ShardView<'_> {
             extension, rules, ..
         } = self.leader.as_ref().ok_or_else(needs_leader)?;
         self.held = 0;
+        self.cached = 0;
         let before = self.fetched;
         let mut reply = extension.run(self, call, rules)?;
         if self.fetched - before > 2 * reply.byte_len() {
@@ -426,6 +431,11 @@ impl View for ShardView<'_> {
         self.held_max
             .checked_sub(self.held)
             .ok_or_else(commands::replies_too_large)
+    }
+
+    fn may_cache(&mut self, bytes: usize) -> bool {
+        self.cached += bytes;
+        self.cached <= CACHED_BYTES_MAX
     }
 
     fn work(&mut self, bytes: usize) -> Result<()> {

@@ -206,10 +206,9 @@ impl Coordinator {
                 Some(found) => found,
                 None => {
                     Self::leave_event_loop(request.caller).await;
-                    self.context
-                        .replica
-                        .prefetch(replicas.copy, request.bucket, &request.key)
-                        .await;
+                    if self.context.replica.engine().is_slow() {
+                        Box::pin(self.prefetch_if_it_fits(replicas, request)).await?;
+                    }
                     self.context
                         .replica
                         .read(replicas.copy, request.bucket, &request.key)?
@@ -225,6 +224,27 @@ impl Coordinator {
             Box::pin(self.until_synced(lsn, self.is_alone(replicas), request.deadline)).await?;
         }
         Ok(found)
+    }
+
+    /// Reads may be slow because their records are large. One that exceeds its room must not be read in vain.
+    async fn prefetch_if_it_fits(
+        &self,
+        replicas: &KeyReplicas,
+        request: &ReadRequest,
+    ) -> Result<()> {
+        /// The lookup of the size brings a smaller record into the cache.
+        const LARGE_BYTES: usize = 32 << 10;
+        let replica = &self.context.replica;
+        let bytes = replica
+            .record_bytes(replicas.copy, request.bucket, &request.key)
+            .await;
+        request.check_reply(bytes)?;
+        if bytes > LARGE_BYTES {
+            replica
+                .prefetch(replicas.copy, request.bucket, &request.key)
+                .await;
+        }
+        Ok(())
     }
 
     /// Waits until everything that was read is on disk. If this node is not `alone`, others have the data, too.

@@ -30,6 +30,8 @@ pub struct InFlightLimit {
     permits_max: u32,
     /// The memory of records, as far as their siblings make them larger than their writes.
     siblings: Arc<Capacity>,
+    /// The queue of the writes that may add to it.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl InFlightLimit {
@@ -42,7 +44,9 @@ impl InFlightLimit {
         Self {
             free: Arc::new(Semaphore::new(permits_max as usize)),
             permits_max,
-            siblings: Capacity::new("siblings", settings.memory().rewritten),
+            // Each owner also receives the records of the others, and merges them into a copy.
+            siblings: Capacity::new("siblings", settings.memory().rewritten / 4),
+            turn: tokio::sync::Mutex::default(),
         }
     }
 
@@ -144,34 +148,32 @@ impl Coordinator {
         Ok(Some(permit))
     }
 
-    /// Waits until there is memory for the siblings of a write. Mint it without another wait, because only that counts them.
+    /// Waits until there is memory for the siblings of a write. Keep the result until the write is minted and counted.
     pub(super) async fn wait_for_siblings(
         &self,
         replicas: &KeyReplicas,
         request: &WriteRequest,
-    ) -> Result<()> {
-        if self.in_flight.lacks_memory()
-            && !self.is_alone(replicas)
-            && self.has_large_record(replicas, request)
-        {
+    ) -> Result<Option<tokio::sync::MutexGuard<'_, ()>>> {
+        let replica = &self.context.replica;
+        // With a slow disk, many writes would pass before the first one is counted.
+        let may_lack = self.in_flight.lacks_memory() || replica.engine().is_slow();
+        if !may_lack || self.is_alone(replicas) {
+            return Ok(None);
+        }
+        let stored = replica
+            .record_bytes(replicas.copy, request.bucket, &request.key)
+            .await;
+        if stored as u64 <= sent_bytes(request) as u64 + UNCOUNTED_BYTES {
+            return Ok(None);
+        }
+        let turn = async {
+            let turn = self.in_flight.turn.lock().await;
             while self.in_flight.lacks_memory() {
-                if request.deadline.passed() {
-                    return Err(overloaded());
-                }
                 self.context.env.sleep(POLL_INTERVAL).await;
             }
-        }
-        Ok(())
-    }
-
-    /// Whether the stored record is much larger than a write, which may keep it as a sibling.
-    fn has_large_record(&self, replicas: &KeyReplicas, request: &WriteRequest) -> bool {
-        let replica = &self.context.replica;
-
-        let covered = sent_bytes(request) as u64 + UNCOUNTED_BYTES;
-        // The write itself reports a failed read.
-        let stored = replica.read(replicas.copy, request.bucket, &request.key);
-        matches!(stored, Ok(Some(record)) if record.len() as u64 > covered)
+            Some(turn)
+        };
+        request.deadline.limit(turn).await.map_err(|_| overloaded())
     }
 }
 

@@ -212,16 +212,18 @@ impl Coordinator {
             self.read_before_write(&replicas, request).await?;
         }
         let permit = self.permit(&replicas, request).await?;
+        let turn = self.wait_for_siblings(&replicas, request).await?;
         self.context
             .replica
             .prefetch(replicas.copy, request.bucket, &request.key)
             .await;
-        self.wait_for_siblings(&replicas, request).await?;
+
         let (replicas, requirement) = self.replicas_of(request)?;
         let minted = self
             .mint(&self.mint_of(request, &replicas), request.deadline)
             .await?;
         let minted = self.in_flight.count_siblings(minted, &permit);
+        drop(turn);
         let sent = self.send(
             &replicas,
             &requirement,

@@ -26,7 +26,7 @@ const STORED_BYTES_MAX: usize = 128 << 10;
 const STORED_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// The bytes of records after which `mint_all` stops. A small write can join large siblings.
-const MINTED_BYTES_MAX: usize = 8 << 20;
+const MINTED_BYTES_MAX: usize = 2 << 20;
 
 /// A version that is minted, and the locks that keep its key unchanged until it is stored.
 struct Pending<'a> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ringkeep_storage::key::data_key;
 
 use super::copies::CopyId;
 use super::store::Replica;
@@ -35,6 +36,22 @@ impl Replica {
         // An error here appears again when the record is read.
         let read = move || drop(replica.read(copy, bucket, &key));
         let _read = Box::pin(self.on_reading_thread(read)).await;
+    }
+
+    /// The size of a key's record, without reading all of it. 0 after an error, which appears again when it is read.
+    pub(crate) async fn record_bytes(
+        self: &Arc<Self>,
+        copy: CopyId,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> usize {
+        let Some(state) = self.state(copy) else {
+            return 0;
+        };
+        let key = data_key(copy.partition, state.generation, bucket, key);
+        self.read_off_thread(move |replica| replica.engine.value_bytes(&key))
+            .await
+            .unwrap_or(0)
     }
 
     /// Runs a large read, such as a page of a scan, on another thread while the disk is slow.

@@ -231,7 +231,7 @@ impl Shared {
         let view = self.tables.view();
         let mut batch = Batch::new();
         for (key, value) in values {
-            if stack.get(key).is_none() && !view.has_entry(key)? {
+            if stack.get(key).is_none() && view.value_bytes(key)?.is_none() {
                 batch.put(key.clone(), value.clone());
             }
         }

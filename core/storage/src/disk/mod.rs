@@ -186,6 +186,17 @@ impl Engine for DiskEngine {
         self.shared.get(key)
     }
 
+    fn value_bytes(&self, key: &[u8]) -> Result<usize> {
+        self.shared.check_open()?;
+        let bytes = match self.get_cached(key) {
+            Cached::Hit(value) => value.map(|value| value.len()),
+            Cached::Unknown => self
+                .shared
+                .noting(self.shared.tables.view().value_bytes(key))?,
+        };
+        Ok(bytes.unwrap_or(0))
+    }
+
     fn is_slow(&self) -> bool {
         self.shared.reading.is_slow()
     }

@@ -150,14 +150,14 @@ impl View {
         Ok(None)
     }
 
-    /// Whether a key has a value or a tombstone.
-    pub(super) fn has_entry(&self, key: &[u8]) -> Result<bool> {
-        for table in self.all.iter().filter_map(|run| table_for(run, key)) {
-            if table.first_entry(Hashed::new(key))?.is_some() {
-                return Ok(true);
+    /// The size of a key's value, or 0 for a tombstone. `None` if it has neither.
+    pub(super) fn value_bytes(&self, key: &[u8]) -> Result<Option<usize>> {
+        for table in self.all.iter().rev().filter_map(|run| table_for(run, key)) {
+            if let Some(entry) = table.first_entry(Hashed::new(key))? {
+                return Ok(Some(entry.value.len() + super::chunks::bytes_after(&entry)));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Estimates the size of a range. The keys of each table count as evenly spread numbers.

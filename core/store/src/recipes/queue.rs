@@ -120,6 +120,7 @@ impl Bucket {
             ..WriteOptions::default()
         };
         Box::pin(async move {
+            bucket.store.locks.drop_prefetched(call.key());
             let mut deleted = 0;
             loop {
                 match bucket.command(call.clone(), &options).await {

@@ -562,7 +562,10 @@ impl Holder {
         let progress = self.progress.lock();
         let key = self.key.clone();
         let ttl_ms = milliseconds(self.ttl);
-        let waits = u64::from(progress.waits);
+        let waits = match progress.prefetch {
+            Prefetch::Successor => commands::PREFETCHES,
+            _ => u64::from(progress.waits),
+        };
         let ticket = || self.waiter.ticket().pack();
         let call = match (self.subject, request) {
             (Subject::Lock { permits }, Request::Renew(own) | Request::Delete(own)) => {
@@ -621,12 +624,7 @@ impl Holder {
         if let Request::Delete(_) = request
             && let Some(next) = self.successor()
         {
-            match Box::pin(self.finish_and_claim(request, next, &resolved, deadline)).await {
-                // The next job may be too large.
-                Err(error)
-                    if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {}
-                finished => return finished,
-            }
+            return Box::pin(self.finish_and_claim(request, next, &resolved, deadline)).await;
         }
         let message = match request {
             Request::Cancel(name) => {

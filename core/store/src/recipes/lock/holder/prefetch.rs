@@ -28,9 +28,16 @@ pub(super) enum Prefetch {
     Wanted,
     /// It has done so, for the holder with this id.
     Sent(u64),
+    /// It is that other holder.
+    Successor,
 }
 
 impl Locks {
+    /// Gives back the prefetched jobs of the queues with this name.
+    pub(crate) fn drop_prefetched(&self, name: &[u8]) {
+        while self.take_prefetched(|holder| holder.key == name).is_some() {}
+    }
+
     fn take_prefetched(&self, is_wanted: impl Fn(&Holder) -> bool) -> Option<Guard> {
         let mut all = self.prefetched.lock();
         let index = all.iter().position(|guard| is_wanted(&guard.0))?;
@@ -94,6 +101,7 @@ impl Holder {
         )
         .ok()?;
         self.progress.lock().prefetch = Prefetch::Sent(next.0.id);
+        next.0.progress.lock().prefetch = Prefetch::Successor;
         Some(next)
     }
 
