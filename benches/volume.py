@@ -119,9 +119,11 @@ def measure(cluster):
             cluster.start(1)
         with run.step("handover"):
             cluster.stop(1)
+    # At other addresses, new members would wait for minutes for the old ones.
+    addresses = [member.address for member in cluster.members]
     safe = run.kill_all()
     with run.step("restore"):
-        cluster.start(3)
+        cluster.start_at(addresses)
     with cluster.connect() as db:
         lost = safe - {key for key, _ in db.scan(prefix="load:")}
         pairs = itertools.zip_longest(db.scan(prefix="data:"), map(item, range(KEYS)))
