@@ -108,27 +108,29 @@ class Run:
 
 def measure(cluster):
     run = Run(cluster)
+    late = 0
     with run.step("load"), cluster.connect() as db:
         db.put_many(map(item, range(KEYS)))
     with run.step("archive"):
         cluster.wait_for_merges()
     with run.step("at rest"):
         time.sleep(10)
-    for _ in range(3):
+    # A new cluster takes over the archive of a killed one only if both have the same seeds.
+    seeds = [member.address for member in cluster.members]
+    for address in (archive.free_address(), *seeds[:2]):
         with run.step("join"):
-            cluster.start(1)
+            cluster.members.append(archive.Member(cluster, address, seeds))
+            cluster.members[-1].wait_for("/started")
         with run.step("handover"):
             cluster.stop(1)
-    # At other addresses, new members would wait for minutes for the old ones.
-    addresses = [member.address for member in cluster.members]
+        late += "without having handed over" in cluster.former[-1].log.read_text()
     safe = run.kill_all()
     with run.step("restore"):
-        cluster.start_at(addresses)
+        cluster.start_at(seeds)
     with cluster.connect() as db:
         lost = safe - {key for key, _ in db.scan(prefix="load:")}
         pairs = itertools.zip_longest(db.scan(prefix="data:"), map(item, range(KEYS)))
         wrong = sum(found != expected for found, expected in pairs)
-    late = sum("without having handed over" in member.log.read_text() for member in cluster.former)
     print(f"{len(lost)} of {len(safe)} puts are lost, {wrong} of {KEYS} values are wrong, {late} handovers have failed")
     return not lost and not wrong and not late and run.peak_bytes() <= MEMORY_BYTES
 
