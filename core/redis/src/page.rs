@@ -307,7 +307,10 @@ impl Page {
         let mut passed = if self.is_leaf() { ranks.start } else { 0 };
         let slots = (index(passed)..self.slot_count).map_while(move |at| {
             let before = passed;
-            let slot = self.slot(at).filter(|_| before < ranks.end)?;
+            if before >= ranks.end {
+                return None;
+            }
+            let slot = self.slot(at)?;
             passed += slot.count;
             Some((before, slot))
         });

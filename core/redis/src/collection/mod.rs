@@ -81,7 +81,10 @@ pub(crate) struct Name {
 
 impl Name {
     pub(crate) fn value(&self) -> Option<&[u8]> {
-        self.cursor.value().filter(|_| !self.is_stale)
+        if self.is_stale {
+            return None;
+        }
+        self.cursor.value()
     }
 }
 
@@ -399,7 +402,10 @@ impl Collection {
     /// The value of a name.
     pub(crate) fn get(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<Option<Bytes>> {
         let found = self.seek(cx, name)?;
-        Ok(found.cursor.shared_value().filter(|_| !found.is_stale))
+        if found.is_stale {
+            return Ok(None);
+        }
+        Ok(found.cursor.shared_value())
     }
 
     /// Sets the value of a name.
