@@ -7,9 +7,10 @@ const { checkBytes, checkFunction, encodeSuffix, finished, isPromise, owned, typ
 const { Entry } = require('./entry.js')
 const { PartialFailureError, TimeoutError, afterRetry, invalid } = require('./errors.js')
 const { Feed, iterablePromise } = require('./feed.js')
+const { Gets } = require('./gets.js')
 const { explanation } = require('./inquiry.js')
 const { Mirror } = require('./mirror.js')
-const { loop, native, rejected, run, signalOf } = require('./operations.js')
+const { corked, loop, native, rejected, run, signalOf } = require('./operations.js')
 const options = require('./options.js')
 const { Queue } = require('./queue.js')
 const { Scan } = require('./scan.js')
@@ -28,6 +29,7 @@ const INTERNAL = Symbol('ringkeep')
 
 class Bucket {
   #native
+  #gets
   #view
 
   /** `view` determines how values are read: `{ codec, resolve }`. */
@@ -35,12 +37,14 @@ class Bucket {
     if (internal !== INTERNAL) throw invalid('use open, connect or store.bucket: handles cannot be created with new')
     this.#native = opened
     this.#view = view
+    this.#gets = new Gets(opened, view.codec)
     Object.defineProperty(this, 'name', { value: name, enumerable: true })
   }
 
   get(key, o) {
     const { codec, resolve } = this.#view
     if (resolve !== undefined) return this.read(key, o).then((entry) => entry.value)
+    if (o === undefined && corked()) return attempt(() => this.#gets.get(checkKey(key)))
     return attempt(() => run((id) => native.bucketGet(this.#native, id, checkKey(key), options.readOptions(o)), signalOf(o), codec))
   }
 

@@ -33,6 +33,8 @@ let keepAliveTimer
 let turnBegan
 let local = 0
 let isCorked = false
+/** Starts the gets that have waited for further ones. */
+let deferred
 
 /**
  * Whether the next local operation must wait for a turn of the event loop. Resolved promises alone would
@@ -81,6 +83,7 @@ function replyOf(length, codec) {
 function run(start, signal, codec = bytes, finish = same) {
   try {
     if (signal !== undefined && signal.aborted) throw canceled(signal)
+    if (deferred !== undefined) beforeNextOperation(undefined)
     const id = nextId()
     const length = start(id)
     if (length === 0) return later(id, signal, codec, finish)
@@ -122,20 +125,30 @@ function later(id, signal, codec, finish) {
     }
     pending.set(id, operation)
     hold()
-    if (pending.size > 1 && !isCorked) cork()
+    if (pending.size > 1) cork()
   })
 }
 
 /** Lets the further calls of this turn of the event loop share their frames. */
 function cork() {
+  if (isCorked) return
   isCorked = true
   loop.cork()
   setImmediate(uncork)
 }
 
+/** Runs a function before the next operation, or when this corked turn ends. An earlier one runs now, to keep the order. */
+function beforeNextOperation(start) {
+  const earlier = deferred
+  deferred = undefined
+  earlier?.()
+  deferred = start
+}
+
 function uncork() {
-  isCorked = false
   loop.uncork()
+  beforeNextOperation(undefined)
+  isCorked = false
 }
 
 /** Callback of the completion queue. */
@@ -200,4 +213,6 @@ function signalOf(options) {
   throw invalid(`signal must be an AbortSignal, not ${typeName(signal)}`)
 }
 
-module.exports = { native, loop, run, resolved, rejected, now, hold, release, canceled, signalOf, ours }
+const corked = () => isCorked
+
+module.exports = { native, loop, run, resolved, rejected, now, hold, release, canceled, signalOf, ours, cork, corked, beforeNextOperation }

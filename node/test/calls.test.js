@@ -28,6 +28,50 @@ after(async () => {
   await db.close()
 })
 
+describe('concurrent gets', () => {
+  const keys = Array.from({ length: 600 }, (_, n) => `joined:${n}`)
+  const getAll = (bucket, some) => some.map((key) => bucket.get(key))
+
+  /** Returns a handle with a value for each key, whose gets have been quick. */
+  async function warm(store) {
+    const bucket = store.bucket('default', { codec: 'json' })
+    await bucket.putMany(keys.map((key) => [key, key]))
+    for (let round = 0; round < 10; round++) await Promise.all(getAll(bucket, keys.slice(0, 4)))
+    return bucket
+  }
+
+  test('each_has_its_own_value_or_error', async () => {
+    await client.put('no json', '{')
+    const bucket = await warm(client)
+    const mixed = [...keys, 'absent', 'no json', '', 7, keys[0]]
+    const together = await Promise.allSettled(getAll(bucket, mixed))
+    for (const [index, key] of mixed.entries()) assert.deepEqual([together[index]], await Promise.allSettled([bucket.get(key)]))
+  })
+
+  test('each_has_copied_its_key', async () => {
+    const bucket = await warm(client)
+    const [reused, some] = [Buffer.from(keys[0]), keys.slice(0, 10)]
+    assert.deepEqual(await Promise.all(some.map((key) => bucket.get(reused.fill(key)))), some)
+  })
+
+  test('a_close_waits_for_them', async () => {
+    const closing = await cluster.client()
+    const values = Promise.all(getAll(await warm(closing), keys))
+    await closing.close()
+    assert.deepEqual(await values, keys)
+  })
+
+  test('none_waits_for_a_key_without_an_owner', async (t) => {
+    const split = await TestCluster.start(2, { n: 1 })
+    t.after(() => split.close())
+    const bucket = await warm(split.nodes[0])
+    await split.partition([0], [1])
+    const ends = []
+    await Promise.all(getAll(bucket, keys).map((get) => get.then(() => ends.push('value'), () => ends.push('error'))))
+    assert.equal(ends.lastIndexOf('value') + 1, ends.indexOf('error'))
+  })
+})
+
 describe('the event loop', () => {
   test('timers_run_while_local_operations_follow_each_other', async () => {
     await db.put('k', 'v')
