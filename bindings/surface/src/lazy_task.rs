@@ -62,6 +62,18 @@ impl LazyTask {
         *state = State::Spawned(spawned);
     }
 
+    /// Drops a waiting future on this thread, so that its call has left its queue before the caller makes the next.
+    pub(crate) fn cancel_now(&self) {
+        let mut state = self.state.lock();
+        let former = std::mem::replace(&mut *state, State::Canceled);
+        drop(state);
+        if let State::Spawned(spawned) = &former {
+            spawned.abort();
+        }
+        let _inside = self.runner.runtime.enter();
+        drop(former);
+    }
+
     /// Lets the runtime drop the future.
     pub(crate) fn cancel(&self) {
         let mut state = self.state.lock();

@@ -78,7 +78,7 @@ impl Ticket {
         if let Some((pid, task)) = &self.0
             && *pid == fork::pid()
         {
-            task.cancel();
+            log::captured(|| task.cancel_now());
         }
     }
 }

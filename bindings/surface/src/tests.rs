@@ -156,6 +156,7 @@ fn a_canceled_operation_completes_once_as_canceled() {
     let (sender, op) = waiting(&scope, Kind::Write);
     let ticket = owner.start(op);
     ticket.cancel();
+    assert!(sender.is_closed(), "its call could overtake the next one");
     ticket.cancel();
     owner.wait_for_wakes(1);
     owner.queue.drain(10);
@@ -167,7 +168,6 @@ fn a_canceled_operation_completes_once_as_canceled() {
             .maybe_applied(),
         "a cancelled write may have been applied"
     );
-    assert!(sender.is_closed(), "the operation was not dropped");
 }
 
 /// Records on drop how often the queue's owner had been woken by then.
