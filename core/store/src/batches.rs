@@ -107,9 +107,14 @@ impl Bucket {
                     Err(error) if runs_alone(&error) => {
                         stopped.insert(partition);
                     }
-                    Err(error) => {
-                        // A single command could not repeat this request.
-                        let error = error.with_request(None);
+                    Err(mut error) => {
+                        if error.exceeds_reply() && self.reply_limit().is_some() {
+                            // The port repeats the transaction in a larger room.
+                            stopped.insert(partition);
+                        } else {
+                            // A single command could not repeat this request.
+                            error = error.with_request(None);
+                        }
                         for &index in indexes {
                             results[index] = Some(Err(error.clone()));
                         }

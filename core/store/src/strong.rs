@@ -369,19 +369,24 @@ impl Bucket {
         }
     }
 
-    /// Runs commands on keys with one tag at one moment, and returns their replies. Only for the crates of Ringkeep.
+    /// Runs commands on keys with one tag at one moment, and returns their replies. `retry` is the request that they
+    /// repeat. Only for the crates of Ringkeep.
     ///
     /// # Errors
     /// `ConditionFailed` if a check fails. Otherwise as for a write.
     #[doc(hidden)]
-    pub async fn run(&self, calls: Calls) -> Result<Replies> {
+    pub async fn run(&self, calls: Calls, retry: Option<&str>) -> Result<Replies> {
         let deadline = self.deadline(None)?;
         let resolved = self.resolve_or_wait(deadline).await?;
-        Ok(
-            transact(self, &resolved, resolved.request(self, calls, deadline))
-                .await?
-                .replies,
-        )
+        let running = transact(
+            self,
+            &resolved,
+            TransactRequest {
+                retry: retry.map(str::to_owned),
+                ..resolved.request(self, calls, deadline)
+            },
+        );
+        Ok(running.await?.replies)
     }
 
     /// Reads a key of a strong bucket at once, if that needs no other node.

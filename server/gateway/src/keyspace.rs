@@ -1,5 +1,6 @@
 //! The buckets that the gateway serves, one for each database, as one client uses them.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -119,10 +120,9 @@ impl Keyspace {
         let mut room = self.quota.first_room(expected, wait_max).await?;
         loop {
             match operation(self.limited(room.reply_bytes_max())).await {
-                Err(error) if error.exceeds_reply() && !room.is_largest() => {
-                    if error.maybe_applied() {
-                        return Err(self.quota.refuse().maybe_applied_if(true));
-                    }
+                Err(error)
+                    if error.exceeds_reply() && !error.maybe_applied() && !room.is_largest() =>
+                {
                     room = Box::pin(room.grow(wait_max)).await?;
                 }
                 ended => return ended,
@@ -147,12 +147,59 @@ impl Keyspace {
     /// Runs a transaction in a room.
     pub(super) async fn run(&self, calls: Calls) -> Result<Replies> {
         let calls = &calls;
-        let run = |limited: Self| async move { limited.bucket.run(Calls::clone(calls)).await };
-        let mut replies = self.in_room(Expected::Replies(calls.len()), run).await?;
+        let run =
+            |limited: Self| async move { limited.bucket.run(Calls::clone(calls), None).await };
+        let error = match self.in_room(Expected::Replies(calls.len()), run).await {
+            Ok(replies) => return Ok(self.charged(replies)),
+            Err(error) => error,
+        };
+        match request_without_room(&error) {
+            Some(request) => Box::pin(self.repeat(calls, request)).await,
+            None => Err(error),
+        }
+    }
+
+    /// Fetches the replies of a transaction that may have been executed. The leader knows its request, so it can run
+    /// in ever larger rooms, and takes effect once.
+    async fn repeat(&self, calls: &Calls, request: &str) -> Result<Replies> {
+        let run = |limited: Self| async move {
+            let ended = limited.bucket.run(Calls::clone(calls), Some(request)).await;
+            ended.map_err(|error| error.maybe_applied_if(false))
+        };
+        match self.in_room(Expected::Replies(calls.len()), run).await {
+            Ok(replies) => Ok(self.charged(replies)),
+            Err(error) => Err(error.maybe_applied_if(true)),
+        }
+    }
+
+    /// Like `repeat`, for the transactions of a batch. The calls of each have the same request in their errors.
+    async fn repeat_batch(&self, calls: &Calls, results: &mut [Option<Result<Replied>>]) {
+        let mut transactions = BTreeMap::<String, (Vec<_>, Vec<_>)>::new();
+        for (call, result) in calls.iter().zip(results) {
+            if let Some(Err(error)) = result
+                && let Some(request) = request_without_room(error)
+            {
+                let (calls, places) = transactions.entry(request.to_owned()).or_default();
+                calls.push(call.clone());
+                places.push(result);
+            }
+        }
+        for (request, (calls, places)) in transactions {
+            let ended = match Box::pin(self.repeat(&calls.into(), &request)).await {
+                Ok(replies) => replies.into_iter().map(|reply| Ok((reply, None))).collect(),
+                Err(error) => vec![Err(error); places.len()],
+            };
+            for (place, result) in places.into_iter().zip(ended) {
+                *place = Some(result);
+            }
+        }
+    }
+
+    fn charged(&self, mut replies: Replies) -> Replies {
         for reply in &mut replies {
             self.charge(reply);
         }
-        Ok(replies)
+        replies
     }
 
     /// Runs a batch in a room. A call that has no result has had no effect, and must run by itself.
@@ -167,6 +214,7 @@ impl Keyspace {
             for (reply, _) in results.iter_mut().flatten().flatten() {
                 self.charge(reply);
             }
+            self.repeat_batch(calls, &mut results).await;
             results
         })
     }
@@ -286,6 +334,15 @@ impl Keyspace {
             "{what} needs a strong bucket; the bucket {:?} is eventual",
             self.name()
         ))
+    }
+}
+
+/// The request of a write that may have been executed, but whose replies have not fitted into its room.
+fn request_without_room(error: &Error) -> Option<&str> {
+    if error.exceeds_reply() {
+        error.request()
+    } else {
+        None
     }
 }
 

@@ -381,9 +381,12 @@ async fn no_answer_of_a_queue_depends_on_its_cleanup() {
             assert!(ids.insert(db.queue(name).push("job").await.unwrap()));
             // A worker that never renews its lease. For 300 jobs, it is the last attempt.
             let claim = pack([number, 1_000, 1 + number / 300, 0]);
-            db.run([Command::Claim.call([name.into(), claim, pack([0; 3])])].into())
-                .await
-                .unwrap();
+            db.run(
+                [Command::Claim.call([name.into(), claim, pack([0; 3])])].into(),
+                None,
+            )
+            .await
+            .unwrap();
         }
     }
     sleep(ms(2_000)).await;

@@ -80,7 +80,7 @@ fn call(line: &str, attempt: Option<&Attempt>) -> Call {
 }
 
 async fn run(bucket: &Bucket, call: Call) -> Result<Reply> {
-    Ok(bucket.run([call].into()).await?.swap_remove(0))
+    Ok(bucket.run([call].into(), None).await?.swap_remove(0))
 }
 
 fn strings(reply: &Reply) -> Vec<Bytes> {
