@@ -13,9 +13,6 @@ const LATE_MS = 50
 /** Gets are only joined while they take less than this, so that slow links and large values cause few splits. */
 const QUICK_MS = LATE_MS / 2
 
-/** A function for each batch in flight, which splits it. */
-const splitters = new Set()
-
 /** The concurrent gets without options of one bucket handle. */
 class Gets {
   #bucket
@@ -56,25 +53,22 @@ class Gets {
     if (gets.length === 1) return gets[0].resolve(this.#alone(gets[0].key))
 
     let operation
-    const split = () => {
-      if (!end()) return
-      this.#shouldJoin = false
-      loop.cancel(operation)
-      for (const { key, resolve } of gets) resolve(this.#alone(key))
-    }
+    // Whichever of these two comes first takes the gets.
     const settle = ({ values, errors }) => {
-      if (!end()) return
+      clearTimeout(timer)
       // Several callers go on now.
       cork()
-      gets.forEach(({ key, resolve }, index) => resolve(errors.has(index) ? this.#alone(key) : values[index]))
+      gets.splice(0).forEach(({ key, resolve }, index) => resolve(errors.has(index) ? this.#alone(key) : values[index]))
     }
-    const end = () => {
+    const split = () => {
+      if (gets.length === 0) return
       clearTimeout(timer)
-      return splitters.delete(split)
+      this.#shouldJoin = false
+      loop.cancel(operation)
+      for (const { key, resolve } of gets.splice(0)) resolve(this.#alone(key))
     }
     // If the event loop was blocked, the answer may be waiting. It comes before the immediate.
     const timer = setTimeout(setImmediate, LATE_MS, split)
-    splitters.add(split)
     const keys = gets.map(({ key }) => key)
     this.#timed((id) => {
       operation = id
@@ -83,10 +77,4 @@ class Gets {
   }
 }
 
-/** Lets all gets run by themselves. A store that closes waits for those, but would refuse them after a later split. */
-function splitGets() {
-  beforeNextOperation(undefined)
-  for (const split of splitters) split()
-}
-
-module.exports = { Gets, splitGets }
+module.exports = { Gets }

@@ -7,7 +7,6 @@ const { ClusterAdmin, metrics } = require('./admin.js')
 const { Bucket, INTERNAL } = require('./bucket.js')
 const { bytes, codecNamed, typeName } = require('./codec.js')
 const { IoError, invalid } = require('./errors.js')
-const { splitGets } = require('./gets.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
 const { prepare, replicas } = require('./replica.js')
@@ -48,7 +47,6 @@ class Store extends Bucket {
   async close(o = {}) {
     checkNames(o, ['timeout'])
     const timeout = milliseconds('timeout', o.timeout)
-    splitGets()
     await run((id) => this.#native.close(id, timeout))
   }
 

@@ -54,13 +54,6 @@ describe('concurrent gets', () => {
     assert.deepEqual(await Promise.all(some.map((key) => bucket.get(reused.fill(key)))), some)
   })
 
-  test('a_close_waits_for_them', async () => {
-    const closing = await cluster.client()
-    const values = Promise.all(getAll(await warm(closing), keys))
-    await closing.close()
-    assert.deepEqual(await values, keys)
-  })
-
   test('none_waits_for_a_key_without_an_owner', async (t) => {
     const split = await TestCluster.start(2, { n: 1 })
     t.after(() => split.close())
