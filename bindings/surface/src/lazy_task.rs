@@ -3,9 +3,9 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Wake;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::sync::Mutex;
@@ -24,7 +24,21 @@ enum State {
     Woken,
     Canceled,
     Waiting(BoxFuture<'static, ()>),
-    Spawned(AbortHandle),
+    Spawned(AbortHandle, Weak<Resting>),
+}
+
+/// The future of a spawned task between its polls, where `cancel_now` can take it.
+type Resting = Mutex<Option<BoxFuture<'static, ()>>>;
+
+fn poll_resting(resting: &Resting, context: &mut Context<'_>) -> Poll<()> {
+    let Some(mut future) = resting.lock().take() else {
+        return Poll::Ready(());
+    };
+    let polled = future.as_mut().poll(context);
+    if polled.is_pending() {
+        *resting.lock() = Some(future);
+    }
+    polled
 }
 
 impl fmt::Debug for LazyTask {
@@ -55,23 +69,24 @@ impl LazyTask {
             *state = State::Waiting(future);
             return;
         }
-        let spawned = self.runner.runtime.spawn(future).abort_handle();
+        let resting = Arc::new(Mutex::new(Some(future)));
+        let weak = Arc::downgrade(&resting);
+        let polls = std::future::poll_fn(move |context| poll_resting(&resting, context));
+        let spawned = self.runner.runtime.spawn(polls).abort_handle();
         if let State::Canceled = *state {
             spawned.abort();
         }
-        *state = State::Spawned(spawned);
+        *state = State::Spawned(spawned, weak);
     }
 
     /// Drops a waiting future on this thread, so that its call has left its queue before the caller makes the next.
     pub(crate) fn cancel_now(&self) {
-        let mut state = self.state.lock();
-        let former = std::mem::replace(&mut *state, State::Canceled);
-        drop(state);
-        if let State::Spawned(spawned) = &former {
+        let _inside = self.runner.runtime.enter();
+        let former = std::mem::replace(&mut *self.state.lock(), State::Canceled);
+        if let State::Spawned(spawned, resting) = former {
+            drop(resting.upgrade().and_then(|resting| resting.lock().take()));
             spawned.abort();
         }
-        let _inside = self.runner.runtime.enter();
-        drop(former);
     }
 
     /// Lets the runtime drop the future.
@@ -80,7 +95,7 @@ impl LazyTask {
         match std::mem::replace(&mut *state, State::Canceled) {
             State::New | State::Woken | State::Canceled => {}
             State::Waiting(future) => self.runner.runtime.spawn(future).abort(),
-            State::Spawned(spawned) => spawned.abort(),
+            State::Spawned(spawned, _) => spawned.abort(),
         }
     }
 }

@@ -67,18 +67,21 @@ pub enum Started<T> {
 }
 
 /// Handle to a running operation. Dropping it does not cancel the operation.
-// The fields are the id of the process that started the task, and the task. `None` if no task was started.
+// The fields are the id of the process that started the task, its kind and the task. `None` if no task was started.
 #[derive(Clone, Debug)]
-pub struct Ticket(Option<(u32, Arc<LazyTask>)>);
+pub struct Ticket(Option<(u32, Kind, Arc<LazyTask>)>);
 
 impl Ticket {
     /// Requests cancellation. The completion still runs exactly once, with `Canceled`, or with the result if
     /// the operation finished first.
     pub fn cancel(&self) {
-        if let Some((pid, task)) = &self.0
+        if let Some((pid, kind, task)) = &self.0
             && *pid == fork::pid()
         {
-            log::captured(|| task.cancel_now());
+            match kind {
+                Kind::Write => log::captured(|| task.cancel_now()),
+                Kind::Read | Kind::Lifecycle => task.cancel(),
+            }
         }
     }
 }
@@ -407,7 +410,7 @@ impl<T: Send + 'static> Open<T> {
             future: self.future.take(),
             completion: Some(completion),
         }));
-        Ok(Ticket(Some((fork::pid(), task))))
+        Ok(Ticket(Some((fork::pid(), self.kind, task))))
     }
 }
 

@@ -229,3 +229,34 @@ async fn a_write_whose_reply_finds_no_room_changes_nothing() {
     drop(unread);
     assert!(node.default_bucket().get("k").await.unwrap().is_some());
 }
+
+#[tokio::test]
+async fn a_write_that_is_repeated_after_a_lost_connection_gets_its_large_reply() {
+    let cluster = super::three().await;
+    let node = cluster.node(0).unwrap();
+    let gateway = super::gateway::gateway(&node).await;
+    let value = "v".repeat(1100 << 10);
+    // Other nodes lead most of these keys. Each is deleted by itself, or in a pipeline.
+    for number in 0..12 {
+        let key = format!("k{number}");
+        node.default_bucket()
+            .put(key.clone(), value.clone())
+            .await
+            .unwrap();
+        let mut talk = Talk::to(&gateway).await;
+        talk.ask("PING\r\n", "+PONG\r\n").await;
+        let further = number % 2;
+        talk.send(&format!("GETDEL {key}\r\n").repeat(1 + further))
+            .await;
+        // On this one thread, the request leaves in the next turns, and its answer comes later.
+        for _ in 0..=number / 4 {
+            tokio::task::yield_now().await;
+        }
+        cluster.partition(&[vec![0]]).unwrap();
+        tokio::task::yield_now().await;
+        cluster.heal();
+        assert_eq!(talk.lines(1).await, [format!("${}", value.len())]);
+        talk.ask("", &format!("{value}\r\n{}", "$-1\r\n".repeat(further)))
+            .await;
+    }
+}
