@@ -54,7 +54,7 @@ install:
 
 dist:
 	@scripts/setup dist
-	@scripts/build dist $(TARGET)
+	@scripts/build-dist $(TARGET)
 	@scripts/pack dist $(TARGET)
 	@scripts/registries dist
 	@! find dist -name '*.whl' -size +15360k | grep . || { echo 'the wheel exceeds 15 MiB'; exit 1; }

@@ -32,7 +32,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
-      - run: rustup target add ${{ matrix.target }}
+      - run: rustup target add ${{ matrix.target }} && rustup component add llvm-tools
       - if: contains(matrix.target, 'windows')
         run: sudo apt-get update && sudo apt-get install --yes gcc-mingw-w64-x86-64-win32
       # Also installs the packages and runs small programs with them.
