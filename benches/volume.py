@@ -117,7 +117,9 @@ def measure(cluster):
         time.sleep(10)
     # A new cluster takes over the archive of a killed one only if both have the same seeds.
     seeds = [member.address for member in cluster.members]
-    for address in (archive.free_address(), *seeds[:2]):
+    # A platform stops its replicas in any order.
+    cluster.members.reverse()
+    for address in (archive.free_address(), seeds[2], seeds[1]):
         with run.step("join"):
             cluster.members.append(archive.Member(cluster, address, seeds))
             cluster.members[-1].wait_for("/started")
@@ -137,6 +139,7 @@ def measure(cluster):
 
 def main():
     del archive.VARIABLES["RINGKEEP_TIMEOUTS_CLOSE_MS"]
+    del archive.VARIABLES["RINGKEEP_PROBATION_MS"]
     archive.TIMEOUT += MEGABYTES
     with tempfile.TemporaryDirectory() as directory:
         with Cluster(Path(directory, "members"), Path(directory, "archive").as_uri()) as cluster:

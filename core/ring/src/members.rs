@@ -319,7 +319,7 @@ impl NextEpoch {
     }
 
     /// Computes a new target placement, starting from the current target. The places of a newcomer that is left out
-    /// return to their present owners, so that nothing has to be copied.
+    /// return to their present owners, so that nothing has to be copied. So do those of a predecessor that stays.
     pub(super) fn replan(&mut self) {
         let placed = self.placed_members();
         let is_left_out = |member: &Member| {
@@ -327,7 +327,12 @@ impl NextEpoch {
                 && !placed.contains(&member)
                 && self.goal().lists_node(member.number)
         };
-        let previous = if self.members.values().any(is_left_out) {
+        let returns = |member: &&Member| {
+            member.ephemeral
+                && self.placement.lists_node(member.number)
+                && !self.goal().lists_node(member.number)
+        };
+        let previous = if self.members.values().any(is_left_out) || placed.iter().any(returns) {
             &self.placement
         } else {
             self.goal()

@@ -86,13 +86,34 @@ impl Topology {
     /// Returns the members of the target placement. Moves that restore copies must not wait for a probation, so
     /// newcomers stand aside meanwhile.
     pub(super) fn placed_members(&self) -> Vec<&Member> {
-        let staying = self.staying_members();
-        let has_newcomers = staying.iter().any(|member| member.on_probation);
-        if has_newcomers && self.is_short_of_copies() {
-            self.proven_members()
-        } else {
-            staying
+        let mut staying = self.staying_members();
+        let Some(newcomer) = staying.iter().find(|member| member.on_probation) else {
+            return staying;
+        };
+        if self.is_short_of_copies() {
+            return self.proven_members();
         }
+        let predecessor = self.predecessor(newcomer);
+        staying.retain(|member| Some(member.number) != predecessor);
+        staying
+    }
+
+    /// The member whose places the only newcomer in a ring of three gets in the target. The newcomer then copies all
+    /// partitions, so whichever member leaves during the probation has nothing to send.
+    fn predecessor(&self, newcomer: &Member) -> Option<NodeNumber> {
+        let proven = self.proven_members();
+        let is_fourth = proven.len() == COPIES_MIN && self.members.len() == COPIES_MIN + 1;
+        let each_has_all = self
+            .buckets
+            .values()
+            .any(|bucket| bucket.n.total() == COPIES_MIN);
+        if !is_fourth || !each_has_all {
+            return None;
+        }
+        let is_alike = |member: &&Member| {
+            member.ephemeral && member.location.data_centre() == newcomer.location.data_centre()
+        };
+        Some(proven.into_iter().find(is_alike)?.number)
     }
 
     /// Corrects the target of a new epoch if newcomers have to stand aside, or no longer have to.
@@ -151,15 +172,21 @@ impl NextEpoch {
     pub fn with_turnover(self, turnover: &Turnover) -> Result<Topology> {
         let mut next = self;
         next.promote(&turnover.promoted);
+        // If it cannot leave, its own proposal gets the reason.
+        if let Some(leaving) = turnover.leaving.and_then(|node| next.members.get(&node))
+            && let Ok(left) = Self(next.0.clone()).with_leave(&leaving.id)
+        {
+            return Ok(left);
+        }
         let Some(removed) = turnover
             .removed
             .and_then(|node| next.members.get(&node))
             .cloned()
         else {
-            if turnover
-                .promoted
+            if next
+                .proven_members()
                 .iter()
-                .any(|node| !next.goal().lists_node(*node))
+                .any(|member| !next.goal().lists_node(member.number))
             {
                 next.replan();
             }

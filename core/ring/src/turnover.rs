@@ -20,6 +20,8 @@ pub struct Turnover {
     pub promoted: BTreeSet<NodeNumber>,
     /// A member that does not answer.
     pub removed: Option<NodeNumber>,
+    /// A member that begins to leave in the same epoch, so that the promoted ones keep the copies for its places.
+    pub leaving: Option<NodeNumber>,
 }
 
 /// The number of members below which no failure shrinks an ephemeral cluster.
@@ -73,7 +75,7 @@ impl<'a> TurnoverPlanner<'a> {
     /// The change that closing members need so that others can take their data. It promotes newcomers if there are too
     /// few members for all copies. Otherwise it removes a dead member, and promotes a newcomer in its place if necessary.
     #[must_use]
-    pub fn before_leave(&self) -> Option<Turnover> {
+    pub fn before_leave(&self, closing: NodeNumber) -> Option<Turnover> {
         let copies = self
             .topology
             .buckets
@@ -88,7 +90,10 @@ impl<'a> TurnoverPlanner<'a> {
         let vacant = copies.saturating_sub(places + silent.len());
         if vacant > 0 && !newcomers.is_empty() {
             newcomers.truncate(vacant);
-            return Some(self.turnover(newcomers, None));
+            return Some(Turnover {
+                leaving: Some(closing),
+                ..self.turnover(newcomers, None)
+            });
         }
         let dead = silent
             .into_iter()
@@ -142,6 +147,7 @@ impl<'a> TurnoverPlanner<'a> {
             base: self.topology.epoch,
             promoted: promoted.into_iter().collect(),
             removed,
+            leaving: None,
         }
     }
 

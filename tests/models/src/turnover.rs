@@ -226,6 +226,7 @@ impl Model for Deployment {
                         base: state.topology.epoch,
                         promoted: [number].into(),
                         removed: None,
+                        leaving: None,
                     })?;
                 }
                 state.untried.insert(number);
@@ -241,7 +242,7 @@ impl Model for Deployment {
             }
             Action::Leave => {
                 let id = last.topology.members[&last.closing?].id.clone();
-                match turnovers.before_leave() {
+                match turnovers.before_leave(last.closing?) {
                     // These newcomers may still die.
                     Some(turnover) => state.apply(&TopologyChange::Turnover(turnover))?,
                     None => state.apply(&TopologyChange::Leave(id))?,
@@ -295,6 +296,22 @@ impl Model for Deployment {
                             .any(|action| model.next_state(state, action).is_some())
                     };
                     state.live().len() < COPIES_MIN || is_settled || goes_on()
+                },
+            ),
+            Property::always(
+                "only a newcomer keeps a member out of the target",
+                |_, State { topology, .. }: &State| {
+                    let goal = topology.target.as_ref().unwrap_or(&topology.placement);
+                    let is_listed = |member: &&Member| {
+                        goal.lists
+                            .values()
+                            .flatten()
+                            .flatten()
+                            .any(|node| *node == member.number)
+                    };
+                    let staying = topology.staying_members();
+                    staying.iter().all(is_listed)
+                        || staying.iter().any(|member| member.on_probation)
                 },
             ),
             Property::sometimes(

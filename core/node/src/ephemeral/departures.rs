@@ -222,7 +222,7 @@ impl Departures {
                     if has_choice
                         && !topology.is_on_probation(me)
                         && self
-                            .turn_over(|planner| planner.before_leave())
+                            .turn_over(|planner| planner.before_leave(me))
                             .await
                             .is_err()
                     {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringkeep::ErrorKind;
-use ringkeep_simulation::deployment::Deployment;
+use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
 use ringkeep_simulation::platform::Platform;
 
 use crate::deployments::{cut_off, with_replicas};
@@ -83,6 +83,30 @@ fn a_leaving_member_ends_a_probation_only_if_it_has_no_other_place() {
                 app.check(newcomer).await;
             },
         );
+    }
+}
+
+#[test]
+fn any_member_of_three_hands_over_to_a_newcomer_without_a_copy() {
+    const VALUE_BYTES: usize = 200_000;
+    const VALUES: usize = 100;
+    for leaving in 0..3 {
+        with_three(async |app| {
+            for number in 0..VALUES {
+                let bucket = app.node(0).bucket(["default", EVENTUAL][number % 2]);
+                let value: Vec<_> = (0..VALUE_BYTES / 8)
+                    .flat_map(|_| app.env.random().to_le_bytes())
+                    .collect();
+                bucket.put(number.to_string(), value).await.unwrap();
+            }
+            let newcomer = app.add().await;
+            app.ready(newcomer).await;
+            app.network.record();
+            app.stop(&[leaving]).await;
+            let sent: usize = app.network.take_log().iter().map(|frame| frame.bytes).sum();
+            assert!(sent < VALUES * VALUE_BYTES / 10, "{sent} bytes");
+            app.check(newcomer).await;
+        });
     }
 }
 
