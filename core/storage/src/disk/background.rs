@@ -244,6 +244,7 @@ fn compact_level(shared: &Shared) -> Result<bool> {
     let step =
         step.or_else(|| Compaction::of_full_level(&view, view.seeks.runs_max(), table_bytes));
     let Some(step) = step else { return Ok(false) };
+    let step = step.sparing_untouched(table_bytes)?;
     let never_gives_way = || false;
     shared.compact(&view, &step, &mut paced(shared, &never_gives_way))?;
     Ok(true)

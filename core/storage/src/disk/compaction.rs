@@ -11,7 +11,7 @@ use super::ranges::Ranges;
 use super::runs::{Item, Runs};
 use super::sstable::{Hashed, Sstable, TableFiles};
 use super::view::{LEVELS, Run, View, bytes_of, overlapping, range, table_for, without};
-use crate::key::ENGINE;
+use crate::key::{ENGINE, after};
 use ringkeep_base::error::Result;
 
 /// Runs in level 0 at which they are merged. The first level below has room for as many tables.
@@ -44,6 +44,8 @@ pub(super) struct Compaction {
     /// The index in `View::all` of the run that gets the result.
     pub(super) target: usize,
     kind: Kind,
+    /// No new table spans one of these keys, which are in order.
+    cuts: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,8 +53,7 @@ enum Kind {
     /// The tables enter the target as they are.
     Move,
     Merge,
-    /// A merge whose oldest run is new to the engine.
-    Ingest,
+
     /// One table is replaced in its place, without its garbage.
     Rewrite,
 }
@@ -144,7 +145,9 @@ impl Compaction {
         let mut step = Self::down(view, vec![Arc::clone(run)], 0);
         step.inputs.reverse();
         if step.kind == Kind::Merge {
-            step.kind = Kind::Ingest;
+            // The next table of the same copy then fits in without a merge.
+            step.cuts
+                .extend(run.last().map(|table| table.last().to_vec()));
         }
         step
     }
@@ -168,7 +171,31 @@ impl Compaction {
             inputs,
             target,
             kind,
+            cuts: Vec::new(),
         }
+    }
+
+    /// Leaves out the large tables of the target that get no key. Otherwise a sorted load, such as a restore, would
+    /// rewrite all that lies between its keys and any other write.
+    pub(super) fn sparing_untouched(mut self, table_bytes: u64) -> Result<Self> {
+        let Some((below, above)) = self.inputs.split_last_mut() else {
+            return Ok(self);
+        };
+        let mut merged = Vec::new();
+        for table in below.iter() {
+            let is_large = table.bytes() >= table_bytes / 2;
+            if is_large
+                && range(above, table.first(), &after(table.last()))?
+                    .peek()?
+                    .is_none()
+            {
+                self.cuts.push(table.last().to_vec());
+            } else {
+                merged.push(Arc::clone(table));
+            }
+        }
+        *below = merged.into();
+        Ok(self)
     }
 
     /// The step for a table with much garbage, if there is one. Older runs come first: once their deleted values
@@ -185,6 +212,7 @@ impl Compaction {
                     inputs: vec![input],
                     target,
                     kind: Kind::Rewrite,
+                    cuts: Vec::new(),
                 });
             }
         }
@@ -231,11 +259,7 @@ impl Compaction {
             entries: None,
         };
         let mut writer = files.writer(depth(self.target, base(view, table_bytes)), table_bytes);
-        // The next table of the same copy then fits in without a merge.
-        let mut cut = match self.kind {
-            Kind::Ingest => self.tables().last().map(|table| table.last()),
-            _ => None,
-        };
+        let mut cuts = self.cuts.iter().peekable();
         while let Some(entry) = entries.next_start()? {
             if !go_on() {
                 return Ok(None);
@@ -252,7 +276,7 @@ impl Compaction {
             {
                 continue;
             }
-            if cut.take_if(|last| **last < **key).is_some() {
+            while cuts.next_if(|cut| cut[..] < **key).is_some() {
                 writer.end_table()?;
             }
             writer.write_entry(entry)?;

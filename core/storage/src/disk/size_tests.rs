@@ -111,6 +111,20 @@ fn the_size_of_a_range_is_estimated_from_the_tables() {
 }
 
 #[test]
+fn a_merge_spares_the_tables_between_its_keys() {
+    let (_directory, engine) = filled(200);
+    let bytes = rewritten(&engine, || {
+        for _ in 0..super::compaction::RUNS {
+            write(&engine, [0, 200].into_iter(), Some(10));
+            engine.flush().unwrap();
+        }
+    });
+    assert_eq!(engine.shared.tables.view().runs, 0);
+    assert!(bytes < 2 * TABLE_BYTES, "{bytes} bytes");
+    assert_eq!(count(&engine, 0..300), 201);
+}
+
+#[test]
 fn small_dropped_ranges_rewrite_little_and_are_forgotten() {
     let (directory, engine) = filled(6_000);
     let drop_all =

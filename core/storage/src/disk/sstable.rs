@@ -31,6 +31,8 @@ const BLOCK_BYTES: u64 = 4 << 10;
 const BLOCK_KEYS: u64 = 32;
 /// A table ends early if its keys are too long for its blocks, once its index has this size.
 const INDEX_BYTES: u64 = 64 << 10;
+/// The whole filters and indexes of the tables at this depth would not fit into the cache.
+pub(super) const PARTITIONED_DEPTH: u8 = 3;
 /// A smaller cache has no room for the whole filters and indexes of tables.
 const LARGE_CACHE_BYTES: u64 = 32 << 20;
 /// Tables keep their filters and indexes outside the cache while they have at most this many times its size.
@@ -309,7 +311,7 @@ impl RunWriter<'_> {
                 let block_bytes = self.files.block_bytes.load(Ordering::Relaxed);
                 let size = u32::try_from(block_bytes).unwrap_or(u32::MAX);
                 writer = writer.use_data_block_size(size);
-                if self.depth >= 3
+                if self.depth >= PARTITIONED_DEPTH
                     || block_bytes > BLOCK_BYTES
                     || self.files.cache.capacity() < LARGE_CACHE_BYTES
                 {

@@ -13,7 +13,7 @@ use super::list::List;
 use super::manifest::{self, FILES};
 use super::salvage::{self, SalvagedTable};
 use super::sstable::RunWriter;
-use super::sstable::{Sstable, TableFiles, in_folder};
+use super::sstable::{PARTITIONED_DEPTH, Sstable, TableFiles, in_folder};
 use super::table::Entry;
 use super::view::{LEVELS, Run, View, without};
 use crate::engine::{Lost, Lsn};
@@ -181,7 +181,7 @@ impl Tables {
 
     /// Begins a run for the last level. Its caller decides where it ends.
     pub(super) fn writer(&self) -> RunWriter<'_> {
-        self.files.writer(UNPINNED_DEPTH, u64::MAX)
+        self.files.writer(PARTITIONED_DEPTH, u64::MAX)
     }
 
     /// Runs a step of compaction that was chosen in this view. Only flushes may have changed the tables since.

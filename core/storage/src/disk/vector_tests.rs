@@ -107,3 +107,12 @@ fn keys_are_as_pinned() {
         assert_eq!(Dropped::of_key(&bytes(&vector["bytes"])), Some(bounds));
     }
 }
+
+#[test]
+fn deltas_are_as_pinned() {
+    for vector in vectors("deltas") {
+        let [base, value, pinned] = ["base", "value", "bytes"].map(|name| bytes(&vector[name]));
+        assert_eq!(crate::delta::decode(&base, &pinned).unwrap(), value);
+        assert_eq!(crate::delta::encode(&base, &value).unwrap(), pinned);
+    }
+}
