@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{Shard, State};
 use crate::keys;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::planted;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::key::{Bounds, after};
 use ringkeep_storage::{Batch, Engine, TableWriter};
@@ -136,6 +137,7 @@ impl State {
             from: table.from.clone(),
             position: None,
         });
+        planted!(CopyOutlivesItsTable => let stored = sections.to_vec());
         self.store_sections(id, batch, stored, engine)?;
         table.sections = sections.to_vec();
         self.copying = Copying::Writing(table);

@@ -442,6 +442,40 @@ fn a_copy_that_outlives_damage_is_caught() {
     });
 }
 
+/// A new owner is killed while it writes a table.
+#[test]
+fn a_copy_that_outlives_its_table_is_caught() {
+    is_caught_in(
+        Bug::CopyOutlivesItsTable,
+        Durability::Sync,
+        &async |world| {
+            let World { cluster, env, .. } = world;
+            let node = cluster.node(0);
+            let jobs = create(&node, "jobs", 1).await;
+            let tag = key_of(&node, &jobs, 2);
+            let keys: Vec<_> = (0..100)
+                .map(|number| format!("{{{tag}}}{number:02}"))
+                .collect();
+            for key in &keys {
+                jobs.put(key.clone(), vec![0_u8; 20_000]).await.unwrap();
+            }
+            // Each page waits for the disk.
+            cluster.slow_syncs(100);
+            let interrupt = async {
+                wait_until(world, || place_of(cluster, 1, &keys[0]).is_some()).await;
+                env.sleep(Duration::from_millis(env.random_below(400)))
+                    .await;
+                cluster.apply(&Fault::Kill { node: 1 });
+                cluster.slow_syncs(0);
+                cluster.apply(&Fault::Restart { node: 1 });
+            };
+            tokio::join!(resize(world, &tag, 3), interrupt);
+            env.sleep(SETTLED).await;
+            keys.iter().any(|key| place_of(cluster, 1, key).is_none())
+        },
+    );
+}
+
 /// The leader is killed in the middle of a catch-up that the third owner, which has no later batch than the second
 /// one, does not take part in.
 #[test]
