@@ -341,7 +341,7 @@ export class Store extends Bucket<Buffer> implements AsyncDisposable {
   bucket<T = unknown>(name: string, o: { codec: 'json'; resolve?: ((siblings: readonly T[]) => T) | undefined }): Bucket<T>
   /** Returns all counters and gauges by name. */
   metrics(): Record<string, number>
-  /** Closes the store. Waits at most `timeout` for running operations. Idempotent. */
+  /** Closes the store. Waits at most `timeout` for running writes. Reads may fail. Idempotent. */
   close(o?: { timeout?: number | undefined }): Promise<void>
   /** Resolves once the store can serve operations. Rejects with a TimeoutError after `timeout`, by default a minute. */
   ready(o?: { timeout?: number | undefined } & Abortable): Promise<void>

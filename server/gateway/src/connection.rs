@@ -19,6 +19,7 @@ use ringkeep_base::quota::Charge;
 use ringkeep_commands::Call;
 use ringkeep_store::{Delivery, Replied};
 use ringkeep_wire::{ConnectionPermit, VALUE_BYTES_MAX};
+use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batch, IN_FLIGHT_MAX};
 use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Stream};
@@ -87,6 +88,8 @@ impl Deadlines {
 #[derive(Default)]
 struct InFlight<'a> {
     calls: VecDeque<&'a Call>,
+    /// One for each call but the oldest. See `Keyspace::behind`.
+    tokens: VecDeque<CancellationToken>,
     results: FuturesOrdered<Started<'a>>,
 }
 
@@ -309,7 +312,14 @@ impl Connection {
         call: &'a Call,
         in_flight: &mut InFlight<'a>,
     ) {
-        let mut running: BoxFuture<'a, _> = Box::pin(keys::run_call(keyspace, Cow::Borrowed(call)));
+        let mut running: BoxFuture<'a, _> = if in_flight.is_empty() {
+            Box::pin(keys::run_call(keyspace, Cow::Borrowed(call)))
+        } else {
+            let token = CancellationToken::new();
+            in_flight.tokens.push_back(token.clone());
+            let keyspace = keyspace.behind(token);
+            Box::pin(async move { keys::run_call(&keyspace, Cow::Borrowed(call)).await })
+        };
         match poll_once(Pin::new(&mut running)).await {
             Some(result) if in_flight.is_empty() => self.answer(result),
             Some(result) => in_flight.push(call, Either::Right(ready(result))),
@@ -323,6 +333,9 @@ impl Connection {
         match self.socket.transfer_during(oldest, writes).await.flatten() {
             Some(result) => {
                 in_flight.calls.pop_front();
+                if let Some(next) = in_flight.tokens.pop_front() {
+                    next.cancel();
+                }
                 self.answer(result);
             }
             // The client has gone, and no call writes.
@@ -531,6 +544,10 @@ impl Connection {
         if self.has_seen_outage && self.has_closed().await {
             self.session.ends = true;
         }
+        if self.socket.output.is_full() {
+            // The client had nothing to read while a slow command ran.
+            self.renew_read_rate();
+        }
         loop {
             if self.socket.output.is_full() {
                 self.socket.send_now().await;
@@ -578,10 +595,17 @@ impl Connection {
             () = self.env.sleep(POLL_INTERVAL), if waits_for_quota => {}
             () = self.session.shared.closing.cancelled(), if is_idle => return Err(End::Now),
         }
-        if !self.socket.output.is_full() && self.deadlines.read_rate.passed() {
-            self.deadlines.read_rate = self.env.deadline(self.session.shared.room_wait_max);
+        if !self.socket.output.is_full() {
+            self.renew_read_rate();
         }
         Ok(())
+    }
+
+    /// Skips a check of the read rate that is due.
+    fn renew_read_rate(&mut self) {
+        if self.deadlines.read_rate.passed() {
+            self.deadlines.read_rate = self.env.deadline(self.session.shared.room_wait_max);
+        }
     }
 
     /// Makes space for more input. Returns whether to read now: not if commands are waiting and enough input is

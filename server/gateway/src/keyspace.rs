@@ -10,6 +10,7 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_base::quota::{Expected, Quota};
 use ringkeep_commands::{Calls, FoundValue, Replies};
 use tokio::task::coop::consume_budget;
+use tokio_util::sync::CancellationToken;
 
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
@@ -41,6 +42,8 @@ pub struct Keyspace {
     pub(super) principal: u64,
     /// Cursors of running scans.
     pub(super) cursors: Arc<Cursors>,
+    /// For a call in a pipeline. It is canceled once all earlier calls are answered.
+    behind: Option<CancellationToken>,
 }
 
 impl Keyspace {
@@ -62,6 +65,7 @@ impl Keyspace {
             quota,
             principal: 0,
             cursors: Arc::new(Cursors::new(first)),
+            behind: None,
         }
     }
 
@@ -77,6 +81,15 @@ impl Keyspace {
     pub(super) fn scripts(&self) -> Self {
         Self {
             bucket: self.store.bucket(BUCKET_SCRIPTS),
+            ..self.clone()
+        }
+    }
+
+    /// This keyspace for a call whose reply must wait for earlier ones. It gets no larger room until the token is
+    /// canceled. Otherwise its reply could keep the memory that an earlier call waits for.
+    pub(super) fn behind(&self, earlier_calls: CancellationToken) -> Self {
+        Self {
+            behind: Some(earlier_calls),
             ..self.clone()
         }
     }
@@ -123,6 +136,9 @@ impl Keyspace {
                 Err(error)
                     if error.exceeds_reply() && !error.maybe_applied() && !room.is_largest() =>
                 {
+                    if let Some(earlier_calls) = &self.behind {
+                        Box::pin(earlier_calls.cancelled()).await;
+                    }
                     room = Box::pin(room.grow(wait_max)).await?;
                 }
                 ended => return ended,

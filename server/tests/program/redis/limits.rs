@@ -364,3 +364,25 @@ async fn values_that_exceed_their_first_room_arrive_at_every_port_of_small_nodes
         }
     }
 }
+
+#[tokio::test]
+async fn later_replies_of_a_pipeline_leave_room_for_an_earlier_one() {
+    let mut options = ClusterOptions::default();
+    options.settings.memory_bytes = 112 << 20;
+    options.settings.timeout_ms = 60_000;
+    let cluster = Cluster::start(options).await.unwrap();
+    let bucket = cluster.node(0).unwrap().default_bucket();
+    // Small replies let many calls start at once.
+    let mut asked = "GET {t}absent\r\n".repeat(10);
+    let mut expected = "$-1\r\n".repeat(10);
+    for (key, bytes, count) in [("{t}large", 2_000_000, 1), ("{t}medium", 500_000, 60)] {
+        let value = "v".repeat(bytes);
+        asked += &format!("GET {key}\r\n").repeat(count);
+        expected += &format!("${bytes}\r\n{value}\r\n").repeat(count);
+        bucket.put(key, value).await.unwrap();
+    }
+    for index in 0..3 {
+        let gateway = super::gateway::gateway(&cluster.node(index).unwrap()).await;
+        Talk::to(&gateway).await.ask(&asked, &expected).await;
+    }
+}
