@@ -178,12 +178,10 @@ impl Batch {
 
     /// Whether a call must wait for an earlier one. In a colocated bucket, all commands keep their order, as in Redis.
     pub(super) fn must_wait(&self, call: &Call, earlier: &Call) -> bool {
-        if !call.writes() && !earlier.writes() {
-            return false;
-        }
+        let writes = call.writes() || earlier.writes();
         let is_colocated = self.rules.is_none_or(|rules| rules.colocated);
         let is_used_earlier = |key: &Bytes| earlier.keys().any(|other| other == key);
-        is_colocated || call.keys().any(is_used_earlier)
+        is_colocated || writes && call.keys().any(is_used_earlier)
     }
 }
 

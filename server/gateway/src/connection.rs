@@ -88,8 +88,8 @@ impl Deadlines {
 #[derive(Default)]
 struct InFlight<'a> {
     calls: VecDeque<&'a Call>,
-    /// One for each call but the oldest. See `Keyspace::behind`.
-    tokens: VecDeque<CancellationToken>,
+    /// The token of each call that has started behind another. See `Keyspace::behind`.
+    tokens: VecDeque<Option<CancellationToken>>,
     results: FuturesOrdered<Started<'a>>,
 }
 
@@ -97,7 +97,8 @@ struct InFlight<'a> {
 type Started<'a> = Either<BoxFuture<'a, Result<Reply>>, Ready<Result<Reply>>>;
 
 impl<'a> InFlight<'a> {
-    fn push(&mut self, call: &'a Call, started: Started<'a>) {
+    fn push(&mut self, call: &'a Call, token: Option<CancellationToken>, started: Started<'a>) {
+        self.tokens.push_back(token);
         self.calls.push_back(call);
         self.results.push_back(started);
     }
@@ -256,19 +257,19 @@ impl Connection {
         let calls = batch.calls.iter().zip(&batch.commands);
         for ((call, command), result) in calls.zip(results) {
             while !in_flight.is_empty() && !self.may_overlap(call, &batch, &in_flight) {
-                self.answer_oldest(&mut in_flight).await;
+                self.answer_oldest(&mut in_flight).await?;
             }
             if in_flight.is_empty() && !self.may_go_on() {
                 self.wait_for_turn().await?;
             }
             if let Some(result) = result {
                 if !in_flight.is_empty() {
-                    self.answer_all(&mut in_flight).await;
+                    self.answer_all(&mut in_flight).await?;
                 }
                 self.say(&result.map_or_else(Reply::from, |(reply, _version)| reply));
             } else if let Some(refusal) = self.session.refusal(command) {
                 // The client's token has changed since the batch was read.
-                self.answer_all(&mut in_flight).await;
+                self.answer_all(&mut in_flight).await?;
                 self.say(&refusal);
             } else if call.writes() || !self.socket.is_gone {
                 self.start(&keyspace, call, &mut in_flight).await;
@@ -276,8 +277,7 @@ impl Connection {
             }
             self.count_command().await;
         }
-        self.answer_all(&mut in_flight).await;
-        Ok(())
+        self.answer_all(&mut in_flight).await
     }
 
     /// Returns the result of each call, or `None` if it has not run.
@@ -312,41 +312,59 @@ impl Connection {
         call: &'a Call,
         in_flight: &mut InFlight<'a>,
     ) {
-        let mut running: BoxFuture<'a, _> = if in_flight.is_empty() {
-            Box::pin(keys::run_call(keyspace, Cow::Borrowed(call)))
-        } else {
-            let token = CancellationToken::new();
-            in_flight.tokens.push_back(token.clone());
-            let keyspace = keyspace.behind(token);
-            Box::pin(async move { keys::run_call(&keyspace, Cow::Borrowed(call)).await })
+        let token = (!in_flight.is_empty()).then(CancellationToken::new);
+        let mut running: BoxFuture<'a, _> = match token.clone().map(|token| keyspace.behind(token))
+        {
+            None => Box::pin(keys::run_call(keyspace, Cow::Borrowed(call))),
+            Some(behind) => {
+                Box::pin(async move { keys::run_call(&behind, Cow::Borrowed(call)).await })
+            }
         };
         match poll_once(Pin::new(&mut running)).await {
             Some(result) if in_flight.is_empty() => self.answer(result),
-            Some(result) => in_flight.push(call, Either::Right(ready(result))),
-            None => in_flight.push(call, Either::Left(running)),
+            Some(result) => in_flight.push(call, token, Either::Right(ready(result))),
+            None => in_flight.push(call, token, Either::Left(running)),
         }
     }
 
-    async fn answer_oldest(&mut self, in_flight: &mut InFlight<'_>) {
+    /// Returns the result of the oldest call. `None` if the client has gone, and no call writes.
+    async fn await_oldest(
+        &mut self,
+        in_flight: &mut InFlight<'_>,
+    ) -> Result<Option<Result<Reply>>, End> {
+        let token = in_flight.tokens.pop_front().flatten();
+        // The client may send all its commands before it reads. Until then, its replies keep their memory.
+        while self.socket.output.is_full() {
+            tokio::select! {
+            biased;
+            oldest = in_flight.results.next() => return Ok(oldest),
+            waited = Box::pin(self.wait(Need::Room)) => waited?,
+            }
+        }
+        if let Some(token) = token {
+            token.cancel();
+        }
         let writes = in_flight.calls.iter().any(|call| call.writes());
         let oldest = in_flight.results.next();
-        match self.socket.transfer_during(oldest, writes).await.flatten() {
-            Some(result) => {
-                in_flight.calls.pop_front();
-                if let Some(next) = in_flight.tokens.pop_front() {
-                    next.cancel();
-                }
-                self.answer(result);
-            }
-            // The client has gone, and no call writes.
-            None => *in_flight = InFlight::default(),
-        }
+        Ok(self.socket.transfer_during(oldest, writes).await.flatten())
     }
 
-    async fn answer_all(&mut self, in_flight: &mut InFlight<'_>) {
-        while !in_flight.is_empty() {
-            self.answer_oldest(in_flight).await;
+    async fn answer_oldest(&mut self, in_flight: &mut InFlight<'_>) -> Result<(), End> {
+        match self.await_oldest(in_flight).await? {
+            Some(result) => {
+                in_flight.calls.pop_front();
+                self.answer(result);
+            }
+            None => *in_flight = InFlight::default(),
         }
+        Ok(())
+    }
+
+    async fn answer_all(&mut self, in_flight: &mut InFlight<'_>) -> Result<(), End> {
+        while !in_flight.is_empty() {
+            self.answer_oldest(in_flight).await?;
+        }
+        Ok(())
     }
 
     /// Runs a request after all earlier ones, and before all later ones.
@@ -452,7 +470,12 @@ impl Connection {
     fn say(&mut self, reply: &Reply) {
         self.has_seen_outage |= is_outage(reply);
         if !self.socket.is_gone {
+            let was_full = self.socket.output.is_full();
             self.socket.output.push(reply, self.session.version);
+            if self.socket.output.is_full() && !was_full {
+                // The client had little to read while a slow command ran.
+                self.renew_read_rate();
+            }
         }
     }
 
@@ -544,10 +567,7 @@ impl Connection {
         if self.has_seen_outage && self.has_closed().await {
             self.session.ends = true;
         }
-        if self.socket.output.is_full() {
-            // The client had nothing to read while a slow command ran.
-            self.renew_read_rate();
-        }
+
         loop {
             if self.socket.output.is_full() {
                 self.socket.send_now().await;

@@ -42,7 +42,7 @@ pub struct Keyspace {
     pub(super) principal: u64,
     /// Cursors of running scans.
     pub(super) cursors: Arc<Cursors>,
-    /// For a call in a pipeline. It is canceled once all earlier calls are answered.
+    /// For a call in a pipeline. It is canceled once the client has the earlier replies.
     behind: Option<CancellationToken>,
 }
 

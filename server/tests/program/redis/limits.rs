@@ -366,7 +366,7 @@ async fn values_that_exceed_their_first_room_arrive_at_every_port_of_small_nodes
 }
 
 #[tokio::test]
-async fn later_replies_of_a_pipeline_leave_room_for_an_earlier_one() {
+async fn no_call_of_a_pipeline_waits_for_the_memory_of_its_other_replies() {
     let mut options = ClusterOptions::default();
     options.settings.memory_bytes = 112 << 20;
     options.settings.timeout_ms = 60_000;
@@ -375,12 +375,19 @@ async fn later_replies_of_a_pipeline_leave_room_for_an_earlier_one() {
     // Small replies let many calls start at once.
     let mut asked = "GET {t}absent\r\n".repeat(10);
     let mut expected = "$-1\r\n".repeat(10);
-    for (key, bytes, count) in [("{t}large", 2_000_000, 1), ("{t}medium", 500_000, 60)] {
+    for (key, bytes, count) in [("{t}large", 2_000_000, 15), ("{t}medium", 500_000, 45)] {
         let value = "v".repeat(bytes);
         asked += &format!("GET {key}\r\n").repeat(count);
         expected += &format!("${bytes}\r\n{value}\r\n").repeat(count);
         bucket.put(key, value).await.unwrap();
     }
+    // The client reads only after it has sent more than the sockets hold.
+    let set = format!(
+        "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n{}\r\n",
+        "v".repeat(100_000)
+    );
+    asked += &set.repeat(80);
+    expected += &"+OK\r\n".repeat(80);
     for index in 0..3 {
         let gateway = super::gateway::gateway(&cluster.node(index).unwrap()).await;
         Talk::to(&gateway).await.ask(&asked, &expected).await;
