@@ -111,7 +111,9 @@ impl Topology {
             return None;
         }
         let is_alike = |member: &&Member| {
-            member.ephemeral && member.location.data_centre() == newcomer.location.data_centre()
+            member.ephemeral
+                && member.capacity <= newcomer.capacity
+                && member.location.data_centre() == newcomer.location.data_centre()
         };
         Some(proven.into_iter().find(is_alike)?.number)
     }
