@@ -157,6 +157,11 @@ impl Batch {
         self.travel == Some(Travel::Together)
     }
 
+    /// Whether all commands keep their order, as in Redis.
+    pub(super) fn is_colocated(&self) -> bool {
+        self.rules.is_none_or(|rules| rules.colocated)
+    }
+
     /// The number of requests.
     pub(super) fn len(&self) -> usize {
         self.calls.len() + usize::from(self.last.is_some())
@@ -176,12 +181,12 @@ impl Batch {
         REQUEST_BYTES + self.bytes + calls_bytes
     }
 
-    /// Whether a call must wait for an earlier one. In a colocated bucket, all commands keep their order, as in Redis.
+    /// Whether a call must wait for an earlier one.
     pub(super) fn must_wait(&self, call: &Call, earlier: &Call) -> bool {
         let writes = call.writes() || earlier.writes();
-        let is_colocated = self.rules.is_none_or(|rules| rules.colocated);
+
         let is_used_earlier = |key: &Bytes| earlier.keys().any(|other| other == key);
-        is_colocated || writes && call.keys().any(is_used_earlier)
+        self.is_colocated() || writes && call.keys().any(is_used_earlier)
     }
 }
 

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::future::{Ready, pending, ready};
+use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -249,14 +250,42 @@ impl Connection {
         Ok(())
     }
 
-    /// Hands the calls of a batch to the store, and answers them. Those that it has not run start here, one by one.
+    /// Hands the calls of a batch to the store, and answers them.
     async fn run_calls(&mut self, batch: Batch) -> Result<(), End> {
+        let mut window = 0..batch.calls.len();
+        loop {
+            let mut results = self.run_together(&batch, window.clone()).await;
+            // These calls could not overlap. In a smaller window, they still share round trips.
+            if batch.is_colocated() && window.len() > 1 {
+                while results.pop_if(|result| result.is_none()).is_some() {}
+            }
+            let next = window.start + results.len();
+            self.answer_calls(&batch, window.start, results).await?;
+            if next == batch.calls.len() {
+                return Ok(());
+            }
+            let length = if next < window.end {
+                window.len().div_ceil(4)
+            } else {
+                window.len() * 2
+            };
+            window = next..batch.calls.len().min(next + length);
+            self.wait_for_turn().await?;
+        }
+    }
+
+    /// Answers a call for each result, from `first` on. Those that the store has not run start here, one by one.
+    async fn answer_calls(
+        &mut self,
+        batch: &Batch,
+        first: usize,
+        results: Vec<Option<Result<Replied>>>,
+    ) -> Result<(), End> {
         let keyspace = self.keyspace.clone();
-        let results = self.run_together(&batch).await;
         let mut in_flight = InFlight::default();
-        let calls = batch.calls.iter().zip(&batch.commands);
+        let calls = batch.calls.iter().zip(&batch.commands).skip(first);
         for ((call, command), result) in calls.zip(results) {
-            while !in_flight.is_empty() && !self.may_overlap(call, &batch, &in_flight) {
+            while !in_flight.is_empty() && !self.may_overlap(call, batch, &in_flight) {
                 self.answer_oldest(&mut in_flight).await?;
             }
             if in_flight.is_empty() && !self.may_go_on() {
@@ -281,15 +310,23 @@ impl Connection {
     }
 
     /// Returns the result of each call, or `None` if it has not run.
-    async fn run_together(&mut self, batch: &Batch) -> Vec<Option<Result<Replied>>> {
-        if batch.shares_transactions() && !self.socket.is_gone {
-            let writes = batch.calls.iter().any(Call::writes);
-            let running = self.keyspace.run_together(&batch.calls);
+    async fn run_together(
+        &mut self,
+        batch: &Batch,
+        window: Range<usize>,
+    ) -> Vec<Option<Result<Replied>>> {
+        // The client's token may have changed since the batch was read.
+        let mut commands = batch.commands.iter().take(window.end).skip(window.start);
+        let is_allowed = window.start == 0 || commands.all(|command| self.session.allows(command));
+        let calls = batch.calls.slice(window);
+        if batch.shares_transactions() && calls.len() > 1 && is_allowed && !self.socket.is_gone {
+            let writes = calls.iter().any(Call::writes);
+            let running = self.keyspace.run_together(&calls);
             if let Some(results) = self.socket.transfer_during(running, writes).await {
                 return results;
             }
         }
-        vec![None; batch.calls.len()]
+        vec![None; calls.len()]
     }
 
     /// Whether a call may start before those in flight have ended.

@@ -393,3 +393,20 @@ async fn no_call_of_a_pipeline_waits_for_the_memory_of_its_other_replies() {
         Talk::to(&gateway).await.ask(&asked, &expected).await;
     }
 }
+
+#[tokio::test]
+async fn a_colocated_pipeline_with_large_replies_runs_each_command_once_and_in_order() {
+    let node = small().await;
+    let gateway = Gateway::open(&node, GatewaySettings::new("127.0.0.1:0"))
+        .await
+        .unwrap();
+    let mut talk = Talk::to(&gateway).await;
+    let value = "v".repeat(30_000);
+    talk.ask(&format!("SET k {value}\r\n"), "+OK\r\n").await;
+    let mut expected = String::new();
+    for count in 1..=300 {
+        expected += &format!("$30000\r\n{value}\r\n:{count}\r\n");
+    }
+    talk.ask(&"GET k\r\nINCR n\r\n".repeat(300), &expected)
+        .await;
+}
