@@ -53,7 +53,7 @@ class Gets {
     if (gets.length === 1) return gets[0].resolve(this.#alone(gets[0].key))
 
     let operation
-    // Whichever of these two comes first takes the gets.
+    // The first of these two to run takes the gets.
     const settle = ({ values, errors }) => {
       clearTimeout(timer)
       // Several callers go on now.

@@ -39,6 +39,8 @@ use super::{blocking, keys, scripts};
 const COMMANDS_PER_TURN: u32 = 100;
 /// The same in time, for commands on large values.
 const TURN: Duration = Duration::from_millis(5);
+/// Two replies above this size may not fit into the first room of a shared transaction.
+const UNSHARED_REPLY_BYTES: usize = 256 << 10;
 /// Minimum read rate of a client in bytes per second while memory is scarce.
 const TAKEN_PER_SECOND_MIN: u64 = 1 << 20;
 /// Interval for checking whether the quota has room again.
@@ -266,10 +268,14 @@ impl Connection {
             }
             let length = if next < window.end {
                 window.len().div_ceil(4)
+            } else if window.len() == 1 && self.recent_reply_bytes > UNSHARED_REPLY_BYTES {
+                1
             } else {
                 window.len() * 2
             };
             window = next..batch.calls.len().min(next + length);
+            // Many windows take long. A client that cannot finish sending would time out, and send everything again.
+            self.make_space(Need::Room);
             self.wait_for_turn().await?;
         }
     }
