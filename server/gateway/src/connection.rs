@@ -274,8 +274,6 @@ impl Connection {
                 window.len() * 2
             };
             window = next..batch.calls.len().min(next + length);
-            // Many windows take long. A client that cannot finish sending would time out, and send everything again.
-            self.make_space(Need::Room);
             self.wait_for_turn().await?;
         }
     }
