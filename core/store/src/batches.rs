@@ -41,7 +41,7 @@ pub type Replied = (Reply, Option<Version>);
 
 impl Bucket {
     /// Runs commands on one key each together. `None` means that a command has had no effect and must run by itself,
-    /// because one is invalid or the replies are large. Those must keep their order. Only for the crates of Ringkeep.
+    /// because the leader refuses one or the replies are large. Those must keep their order. Only for the crates of Ringkeep.
     #[doc(hidden)]
     pub fn run_together<'a>(
         &'a self,
@@ -60,7 +60,41 @@ impl Bucket {
         })
     }
 
+    /// Answers invalid commands in their places, and sends the others.
     async fn together(
+        &self,
+        resolved: &Resolved,
+        calls: &Calls,
+        many: Many,
+    ) -> Vec<Option<Result<Replied>>> {
+        let check = |call: &Call| self.check_calls(std::slice::from_ref(call));
+        let valid = match self.check_calls(calls) {
+            Ok(()) => calls.clone(),
+            Err(_) => calls
+                .iter()
+                .filter(|call| check(call).is_ok())
+                .cloned()
+                .collect(),
+        };
+        let sent = self.send_rounds(resolved, &valid, many).await;
+        if sent.len() == calls.len() {
+            return sent;
+        }
+        let mut sent = sent.into_iter();
+        let mut results = Vec::with_capacity(calls.len());
+        for call in calls.iter() {
+            let result = match check(call) {
+                Ok(()) => sent.next().flatten(),
+                // The caller may repeat the whole rest in smaller parts, so that gets no result in between.
+                Err(_) if matches!(results.last(), Some(None)) => None,
+                Err(invalid) => Some(Err(invalid)),
+            };
+            results.push(result);
+        }
+        results
+    }
+
+    async fn send_rounds(
         &self,
         resolved: &Resolved,
         calls: &Calls,
@@ -78,12 +112,13 @@ impl Bucket {
                 let partition = transaction.partition;
                 let (indexes, later) = remaining.split_at(transaction.calls.len());
                 remaining = later;
-                if stopped.contains(&partition) || self.check_calls(&transaction.calls).is_err() {
-                    stopped.insert(partition);
-                } else {
+                if !stopped.contains(&partition) {
                     sent.push((partition, indexes));
                     transactions.push(transaction);
                 }
+            }
+            if sent.is_empty() {
+                break;
             }
             let reply_bytes_max = match self.reply_limit() {
                 Some(all) if all < u32::MAX => {
@@ -140,9 +175,7 @@ impl Bucket {
             caller,
             stale,
         } = many;
-        if count == 0 {
-            return Vec::new();
-        }
+
         let sending = async {
             let deadline = self.deadline(limit.left()?)?;
             let new = TransactRequest::of(resolved.id, transactions, deadline, trace);

@@ -6,10 +6,11 @@ use std::time::Duration;
 use ringkeep::{Env, Kind, Node, Settings};
 use ringkeep_base::env::poll_once;
 use ringkeep_base::quota::Charge;
+use ringkeep_commands::{Call, Expiry};
 use ringkeep_gateway::{Gateway, GatewaySettings};
 use ringkeep_testing::{Cluster, ClusterOptions};
 use ringkeep_wire::{Token, hash};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::gateway::{TIMEOUT, Talk, alone, served, sharded};
 
@@ -409,4 +410,66 @@ async fn a_colocated_pipeline_with_large_replies_runs_each_command_once_and_in_o
     }
     talk.ask(&"GET k\r\nINCR n\r\n".repeat(300), &expected)
         .await;
+}
+
+#[tokio::test]
+async fn the_neighbours_of_invalid_commands_share_their_transaction() {
+    let node = small().await;
+    let keys = ["", "{t}a", &"{t}".repeat(30_000), "{t}b"].map(str::to_owned);
+    let calls = keys.map(|key| Call::put(key, "v", Expiry::Never));
+    let results = node.default_bucket().run_together(&calls[..].into()).await;
+    let [
+        Some(Err(_)),
+        Some(Ok((_, first))),
+        Some(Err(_)),
+        Some(Ok((_, second))),
+    ] = &results[..]
+    else {
+        panic!("{results:?}");
+    };
+    assert_eq!(first.unwrap(), second.unwrap());
+}
+
+#[tokio::test]
+async fn the_reads_of_a_colocated_pipeline_never_go_back_in_time() {
+    let cluster = super::three().await;
+    let mut gateways = Vec::new();
+    for node in cluster.nodes().into_iter().flatten() {
+        let settings = GatewaySettings::new("127.0.0.1:0");
+        gateways.push(Gateway::open(&node, settings).await.unwrap());
+    }
+    let mut writer = Talk::to(&gateways[0]).await;
+    writer
+        .ask("SETRANGE large 599999 v\r\n", ":600000\r\n")
+        .await;
+    let mut write = async |count: u32| {
+        let both = format!("SET small {count:09}\r\nSETRANGE large 0 {count:09}\r\n");
+        writer.ask(&both, "+OK\r\n:600000\r\n").await;
+    };
+    write(0).await;
+    let writing = async {
+        for count in 1..u32::MAX {
+            write(count).await;
+        }
+    };
+    let reading = async {
+        for gateway in &gateways {
+            let mut talk = Talk::to(gateway).await;
+            talk.send(&"GET large\r\nGET small\r\n".repeat(30)).await;
+            let mut lines = BufReader::new(talk.0).lines();
+            let mut next_count = async || {
+                let _length = lines.next_line().await.unwrap();
+                let value = lines.next_line().await.unwrap().unwrap();
+                value[..9].parse::<u32>().unwrap()
+            };
+            for _ in 0..30 {
+                let large = next_count().await;
+                assert!(next_count().await >= large);
+            }
+        }
+    };
+    tokio::select! {
+        () = writing => unreachable!("the writer outlasts the reader"),
+        () = reading => {}
+    }
 }
