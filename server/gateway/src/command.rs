@@ -265,7 +265,8 @@ pub(super) fn call_of(
         };
     }
     let arguments = request.get(1..).unwrap_or_default();
-    command.call(argument(request, 1), arguments, resp3, None)
+    let key = Some(argument(request, 1)).filter(|key| !key.is_empty());
+    command.call(key.unwrap_or(keys::ANY_SHARD_KEY), arguments, resp3, None)
 }
 
 /// Returns an argument. The command table guarantees that it exists.

@@ -9,6 +9,7 @@ use ringkeep::{Error, ErrorKind, Kind, Result, ScanOptions};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::quota::Expected;
 use ringkeep_commands::Calls;
+use ringkeep_commands::check_value;
 use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
 
@@ -26,6 +27,9 @@ const CHUNK_KEYS: usize = 1_024;
 const WRITE_CONCURRENCY: u32 = 64;
 /// The same for reads. Each value can have 8 MiB.
 const READ_CONCURRENCY: u32 = 8;
+
+/// Selects the shard of a command without a key, or with only the empty one.
+pub(super) const ANY_SHARD_KEY: Bytes = Bytes::from_static(b"?");
 
 /// Runs a command on keys outside a transaction and a batch.
 pub(super) async fn run_request(
@@ -49,6 +53,14 @@ pub(super) async fn run_request(
 /// Runs a call by itself. Its keys may lie on different nodes.
 pub(super) async fn run_call(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<Reply> {
     let has_several_keys = call.keys().nth(1).is_some();
+    if has_several_keys && call.writes() {
+        // One invalid key must not leave the others written.
+        let limits = &bucket.settings().limits;
+        call.validate(limits.key_bytes as usize)?;
+        for value in call.values().iter().step_by(2) {
+            check_value(value, limits.value_bytes as usize)?;
+        }
+    }
     if has_several_keys
         && call.arguments.len() <= COLOCATED_KEYS_MAX
         && bucket.rules().await?.colocated
@@ -87,8 +99,7 @@ pub(super) fn shard_key<'a>(
         Some(_) => Err(Reply::Error(
             "CROSSSLOT Keys in request don't hash to the same slot".to_owned(),
         )),
-        // Without keys, any shard will do.
-        None => Ok(Bytes::from_static(b"?")),
+        None => Ok(ANY_SHARD_KEY),
     }
 }
 

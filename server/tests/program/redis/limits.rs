@@ -473,3 +473,23 @@ async fn the_reads_of_a_colocated_pipeline_never_go_back_in_time() {
         () = reading => {}
     }
 }
+
+#[tokio::test]
+async fn the_empty_key_has_no_collection_and_stops_a_whole_write() {
+    let node = small().await;
+    let gateway = Gateway::open(&node, GatewaySettings::new("127.0.0.1:0"))
+        .await
+        .unwrap();
+    let mut talk = Talk::to(&gateway).await;
+    talk.ask("SET a 1\r\n", "+OK\r\n").await;
+    talk.ask("HGET \"\" f\r\nLLEN \"\"\r\n", "$-1\r\n:0\r\n")
+        .await;
+    for write in ["MSET a 2 \"\" 2", "DEL a \"\"", "HSET \"\" f v"] {
+        talk.send(&format!("{write}\r\nGET a\r\n")).await;
+        let lines = talk.lines(3).await;
+        assert!(
+            lines[0].contains("the key is empty") && lines[2] == "1",
+            "{lines:?}"
+        );
+    }
+}
