@@ -17,7 +17,7 @@ use crate::unarchived::{Timeline, changes_data};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::PartitionId;
-use ringkeep_commands::{Call, Reply};
+use ringkeep_commands::{Call, Command, Reply};
 use ringkeep_peers::{BATCH_CALLS_MAX, Caller, TransactRequest, rounds};
 use ringkeep_wire::strong::Transactions;
 
@@ -130,6 +130,8 @@ impl Bucket {
             let outcomes = self
                 .send(resolved, transactions, many, reply_bytes_max)
                 .await;
+            let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+            let outage = errors.find(|error| is_outage(error)).cloned();
             for ((partition, indexes), outcome) in sent.into_iter().zip(outcomes) {
                 match outcome {
                     Ok(Executed { version, replies }) => {
@@ -139,7 +141,9 @@ impl Bucket {
                             results[index] = Some(reply.map(|reply| (reply, version)));
                         }
                     }
-                    Err(error) if runs_alone(&error) => {
+                    Err(error)
+                        if runs_alone(&error, indexes.iter().map(|index| &calls[*index])) =>
+                    {
                         stopped.insert(partition);
                     }
                     Err(mut error) => {
@@ -155,6 +159,18 @@ impl Bucket {
                         }
                     }
                 }
+            }
+            // The client of a port may have given up, and gone on at another node. Further commands would overwrite that.
+            if let Some(outage) = outage
+                && self.reply_limit().is_some()
+            {
+                let text =
+                    "it was not sent, because the cluster has failed to answer a command beside it";
+                let unsent = Error::new(outage.kind(), text);
+                for result in &mut results {
+                    result.get_or_insert_with(|| Err(unsent.clone()));
+                }
+                break;
             }
         }
         results
@@ -272,9 +288,18 @@ impl Bucket {
 }
 
 /// Whether the commands of a transaction with this error may succeed by themselves.
-fn runs_alone(error: &Error) -> bool {
+fn runs_alone<'a>(error: &Error, mut calls: impl Iterator<Item = &'a Call>) -> bool {
+    match error.kind() {
+        _ if error.maybe_applied() => false,
+        ErrorKind::InvalidArgument | ErrorKind::Overloaded | ErrorKind::Closed => true,
+        ErrorKind::StorageFull => calls.any(|call| !call.writes() || call.command == Command::Del),
+        _ => false,
+    }
+}
+
+fn is_outage(error: &Error) -> bool {
     matches!(
         error.kind(),
-        ErrorKind::InvalidArgument | ErrorKind::Overloaded | ErrorKind::Closed
-    ) && !error.maybe_applied()
+        ErrorKind::Timeout | ErrorKind::QuorumUnavailable
+    )
 }

@@ -109,6 +109,12 @@ fn split_large(kept: &[u8]) -> Option<(u64, &[u8])> {
     Some((u64::from_le_bytes(*hash), rest))
 }
 
+/// Whether the outcome of a batch is kept only in memory.
+pub(crate) fn has_large_outcome(info: &BatchInfo) -> bool {
+    info.request()
+        .is_some_and(|(_, kept)| split_large(kept).is_some())
+}
+
 impl Entry {
     fn bytes(&self) -> usize {
         ENTRY_BYTES

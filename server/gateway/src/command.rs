@@ -265,7 +265,7 @@ pub(super) fn call_of(
         };
     }
     let arguments = request.get(1..).unwrap_or_default();
-    let key = Some(argument(request, 1)).filter(|key| !key.is_empty());
+    let key = Some(argument(request, 1)).filter(|key| !key.is_empty() || command.writes());
     command.call(key.unwrap_or(keys::ANY_SHARD_KEY), arguments, resp3, None)
 }
 

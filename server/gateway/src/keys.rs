@@ -12,6 +12,7 @@ use ringkeep_commands::Calls;
 use ringkeep_commands::check_value;
 use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
+use tokio_util::sync::CancellationToken;
 
 use super::command::{Running, argument, call_of};
 use super::eventual;
@@ -233,10 +234,15 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             .reply_limit()
             .map(|all| bucket.limited(all / concurrency));
         let share = share.as_ref().unwrap_or(bucket);
+        let failed = &CancellationToken::new();
         let finish = |(call, done): (Call, Option<Result<Reply>>)| async move {
             match done {
                 Some(done) => done,
-                None => run(share, Cow::Owned(call)).await,
+                // The client may have given up by now, and written this key through another node.
+                None if call.writes() && failed.is_cancelled() => Ok(Reply::Integer(0)),
+                None => run(share, Cow::Owned(call))
+                    .await
+                    .inspect_err(|_| failed.cancel()),
             }
         };
         let mut replies = stream::iter(calls.iter().cloned().zip(done))

@@ -10,6 +10,7 @@ use ringkeep_wire::strong::{Answer, Early, Transaction};
 
 use super::{Leader, Run};
 use crate::leading::Follower;
+use crate::outcomes::has_large_outcome;
 use crate::replicate::CARRIED_BYTES_MAX;
 use crate::shard::{Shard, State};
 
@@ -47,9 +48,11 @@ impl Leader {
         let version = backlog.position().version;
         // A retry may come from a sender that has waited for the batch in vain.
         let is_new_write = version > before.version && !transaction.again;
+        // A sender that waits too long asks again, and a large outcome may be forgotten by then.
+        let is_repeatable = || !backlog.back(0).is_some_and(has_large_outcome);
         let early_sender = match (&answer, transaction.sender) {
             (Answer::Transacted(_), Some(sender))
-                if is_new_write && leading.commits_with(sender, backlog) =>
+                if is_new_write && leading.commits_with(sender, backlog) && is_repeatable() =>
             {
                 Some(sender)
             }

@@ -493,3 +493,20 @@ async fn the_empty_key_has_no_collection_and_stops_a_whole_write() {
         );
     }
 }
+
+#[tokio::test]
+async fn no_command_of_a_batch_begins_after_an_outage() {
+    let mut options = ClusterOptions::default();
+    options.settings.timeout_ms = 2_000;
+    let cluster = Cluster::start(options).await.unwrap();
+    let mut bucket = cluster.node(0).unwrap().default_bucket();
+    bucket.limit_replies(u32::MAX);
+    cluster.partition(&[vec![0]]).unwrap();
+    let calls = vec![Call::put("key", "old", Expiry::Never); 300];
+    let mut results = bucket.run_together(&calls.into()).await;
+    let last = results.pop().unwrap().unwrap().unwrap_err();
+    assert!(
+        last.message().contains("not sent") && !last.maybe_applied(),
+        "{last}"
+    );
+}

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use ringkeep::Bucket;
 use ringkeep_base::planted::Bug;
 use ringkeep_base::settings::Durability;
+use ringkeep_commands::Command;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
@@ -311,5 +312,35 @@ fn a_sender_that_does_not_wait_for_its_batch_is_caught() {
                     == "1"
             },
         )
+    });
+}
+
+/// A second request could find the reply forgotten.
+#[test]
+fn a_large_reply_is_asked_for_once_although_its_update_is_slow() {
+    run(1, Durability::Interval, async |world, owners| {
+        let sender = jobs(world, owners[1]);
+        sender.put("k", vec![1_u8; 2_000]).await.unwrap();
+        world.env.sleep(SECOND).await;
+        world.cluster.network().set_usual(LinkQuality {
+            delay_per_mb: SECOND * 4,
+            reorder: true,
+            ..LinkQuality::default()
+        });
+        let calls = [
+            Command::Get.call(["k".into()]),
+            Command::SetRange.call(["k".into(), "100000".into(), "v".into()]),
+        ];
+        let kinds = frames(world, async {
+            sender
+                .run(ringkeep_commands::Calls::from(calls), None)
+                .await
+                .unwrap()
+        })
+        .await;
+        assert_eq!(
+            kinds.iter().filter(|kind| **kind == Kind::Transact).count(),
+            1
+        );
     });
 }
