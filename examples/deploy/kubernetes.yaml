@@ -92,6 +92,9 @@ spec:
             # AWS_ACCESS_KEY_ID. Each cluster needs its own prefix.
             - name: RINGKEEP_ARCHIVE
               value: s3://your-bucket/app
+            # Outlasts the probe, minReadySeconds and the pause. An old pod then has no data to send.
+            - name: RINGKEEP_PROBATION_MS
+              value: "60000"
             - name: RINGKEEP_TIMEOUTS_CLOSE_MS
               value: "45000"
           # The application answers only once from_env has returned, so this holds the deployment back.
