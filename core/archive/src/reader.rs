@@ -33,6 +33,15 @@ pub struct Item {
     pub generation: Option<u32>,
 }
 
+impl Item {
+    /// Its size, as `Reader::next` counts it.
+    #[must_use]
+    pub fn byte_len(&self) -> usize {
+        let (Content::Value { bytes, .. } | Content::Record(bytes)) = &self.content;
+        ENTRY_BYTES + self.key.len() + bytes.len()
+    }
+}
+
 /// Reads the keys of a point in time, in the order of their shards and keys.
 #[derive(Debug)]
 pub struct Reader {
@@ -108,7 +117,7 @@ impl Reader {
         let Some(key) = merged.place.key else {
             return;
         };
-        let item_bytes = key.len() + merged.value.len();
+
         let bytes = merged.value;
         let (content, generation) = match merged.action {
             Action::Delete => return,
@@ -117,14 +126,15 @@ impl Reader {
                 (Content::Record(bytes), Some(generation))
             }
         };
-        self.items_bytes += item_bytes + ENTRY_BYTES;
-        self.items.push(Item {
+        let item = Item {
             shard: merged.place.shard,
             // A slice would keep its whole frame in memory.
             key: Bytes::copy_from_slice(&key),
             content,
             generation,
-        });
+        };
+        self.items_bytes += item.byte_len();
+        self.items.push(item);
     }
 }
 

@@ -110,8 +110,10 @@ bugs! {
     PartialReplicasLead,
     /// A catch-up continues although the disk has lost a part of its earlier pages.
     CopyOutlivesDamage,
-/// A replica stores the progress of a copy before the table with those keys is added.
-CopyOutlivesItsTable,
+    /// A replica stores the progress of a copy before the table with those keys is added.
+    CopyOutlivesItsTable,
+    /// A load goes on with an owner that has lost earlier pages.
+    LoadSkipsLostPages,
     /// A restarted leader continues in its old term, although it may have lost batches.
     TermOutlivesRestart,
     /// The next owners take over before a leader has committed with both sets of owners.

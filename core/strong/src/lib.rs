@@ -23,6 +23,7 @@
 //! - `maintain` elects leaders in the background after members have joined, left or failed. It also drives the
 //!   `sweep` of expired values, the checkpoints of `locks`, `moves` to new owners and the `transfer` of leaders.
 //! - `cache` evicts old values of buckets with `max_bytes`.
+//! - `load` gives an unused shard its first state, from the archive.
 //! - `archiving` tells the archive which replicas have changed. Their `unarchived` keys continue each backlog.
 
 mod append;
@@ -46,6 +47,7 @@ mod large_outcomes;
 mod leading;
 mod leases;
 mod list;
+mod load;
 mod local_reads;
 mod locks;
 mod maintain;
@@ -77,6 +79,7 @@ pub use cache::Caches;
 pub use elect::Elections;
 use execute::Rules;
 pub use follow::{Receiver, Updating};
+pub use load::ShardLoad;
 pub use local_reads::LocalReads;
 use locks::Checkpoints;
 pub use maintain::{Lag, Maintenance};

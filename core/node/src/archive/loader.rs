@@ -69,15 +69,11 @@ impl Backend for Loader {
         self: Arc<Self>,
         request: ReadRequest,
     ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
-        Box::pin(async move { self.core.read_anywhere(&request, false).await })
+        Arc::clone(&self.core).read(request)
     }
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
-        Box::pin(async move {
-            let _guard = self.core.gate.enter()?;
-            self.check_lease()?;
-            self.core.write_anywhere(&request, false).await
-        })
+        Arc::clone(&self.core).write(request)
     }
 
     fn transact(

@@ -1,10 +1,14 @@
 //! Loads shards from the archive: all of them into a new cluster, or those that have lost their majority into one that
 //! runs. The head names the member that loads, and its progress, so that any other can go on from there.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ringkeep_peers::{TransactRequest, gone};
+use ringkeep_strong::ShardLoad;
 
 use super::head::HeadWriter;
 use super::loader::Loader;
@@ -32,8 +36,11 @@ use ringkeep_wire::control;
 /// The bytes that are loaded at a time.
 pub(super) const CHUNK_BYTES: usize = 2 << 20;
 
-/// A restore may count this many bytes more for the siblings of a record than its encoding has.
-const SIBLINGS_BYTES: usize = 64 << 10;
+/// A smaller shard is not worth a table and an election, and is loaded by commands.
+const TABLE_BYTES_MIN: usize = 512 << 10;
+
+/// The eventual shards that are loaded at the same time.
+const SHARDS_AT_ONCE: usize = 16;
 
 /// How much of the archive is checked before members are declared dead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -307,6 +314,19 @@ fn log_restored(head: &Head) {
     notice::warn(&text);
 }
 
+/// How the keys of a shard reach its owners.
+enum Way<'a> {
+    /// As writes to their logs.
+    Log,
+    /// As tables. The owners record the progress, and the head only the end, with this last key.
+    Tables(Box<ShardLoad<'a>>, Bytes),
+}
+
+/// Whether these keys are too few for a table.
+fn is_small(items: &[Item]) -> bool {
+    items.iter().map(Item::byte_len).sum::<usize>() < TABLE_BYTES_MIN
+}
+
 /// A load in progress.
 struct Load<'a> {
     writer: &'a HeadWriter,
@@ -348,15 +368,16 @@ impl<'a> Load<'a> {
                     .await?;
             }
             self.await_owners().await?;
-            let largest_bytes = self.load_keys(&topology).await?;
+            if let Err(error) = self.load_keys(&topology).await {
+                // The next attempt could repeat a finished shard only by commands.
+                let _best_effort = self.record_progress().await;
+                return Err(error);
+            }
             let mut marks = Vec::new();
-            if !topology.opening {
-                self.discard_others(&topology).await?;
-            } else if largest_bytes + SIBLINGS_BYTES
-                < self.writer.core.settings.limits.record_bytes as usize
-            {
-                // Otherwise siblings may have got keys of their own. The old marks then let the shards be uploaded again.
+            if topology.opening {
                 marks = eventual::present_marks(self.writer, &self.head).await?;
+            } else {
+                self.discard_others(&topology).await?;
             }
             marks.extend(strong::present_marks(self.writer, &self.head).await?);
             self.writer.sync_disks().await?;
@@ -393,21 +414,23 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Returns the size of the largest record of an eventual bucket.
-    async fn load_keys(&self, topology: &Topology) -> Result<usize> {
-        let mut largest_bytes = 0;
+    async fn load_keys(&self, topology: &Topology) -> Result<()> {
         let after = self.loaded.lock().clone();
+        let mut open = after.as_ref().map(|(shard, _)| (*shard, Way::Log));
         let mut reader = self.writer.archive.reader(&self.head, None, after);
         let mut items = reader.next(CHUNK_BYTES).await?;
+        if !items.is_empty() && !topology.sealed {
+            self.writer.propose(TopologyChange::Seal).await?;
+        }
         while let Some(last) = items.last() {
-            let last = (last.shard, Bytes::copy_from_slice(&last.key));
-            for item in &items {
-                if let Content::Record(record) = &item.content {
-                    largest_bytes = largest_bytes.max(record.len());
-                }
-            }
-            ((), items) = try_join(self.write(topology, items), reader.next(CHUNK_BYTES)).await?;
-            *self.loaded.lock() = Some(last);
+            // The way of a shard must not depend on where a chunk ends: owners with half a table take no commands.
+            let start = items.partition_point(|item| item.shard != last.shard);
+            let is_undecided = start > 0 && is_small(&items[start..]);
+            let undecided = items.split_off(if is_undecided { start } else { items.len() });
+            let loading = self.load_chunk(topology, &mut open, items);
+            let ((), next) = try_join(loading, reader.next(CHUNK_BYTES)).await?;
+            items = undecided;
+            items.extend(next);
             let activity = format!(
                 "{:.0} % of {} shards are restored",
                 100.0 * reader.progress(),
@@ -415,42 +438,117 @@ impl<'a> Load<'a> {
             );
             self.writer.core.archive_status.show(activity);
         }
-        Ok(largest_bytes)
+        self.end_shard(open).await
     }
 
-    /// Writes keys as new ones. But a cluster that runs merges eventual records with those of the survivors.
+    /// Loads the next keys. `open` is the shard of the last one so far.
+    async fn load_chunk(
+        &self,
+        topology: &Topology,
+        open: &mut Option<(ShardId, Way<'a>)>,
+        items: Vec<Item>,
+    ) -> Result<()> {
+        let mut logged = Vec::new();
+        for items in items.chunk_by(|item, next| item.shard == next.shard) {
+            let shard = items[0].shard;
+            self.loader.check_lease()?;
+            self.end_shard(open.take_if(|(open, _)| *open != shard))
+                .await?;
+            let (_, way) = match open {
+                Some(open) => open,
+                None => open.insert((shard, self.choose_way(topology, items).await?)),
+            };
+            let Way::Tables(load, last) = way else {
+                logged.extend_from_slice(items);
+                continue;
+            };
+            self.write(topology, std::mem::take(&mut logged)).await?;
+            for item in items {
+                let Content::Value { bytes, expires } = &item.content else {
+                    return Err(Error::corrupt(
+                        "a shard of the archive has records of both kinds",
+                    ));
+                };
+                load.add(item.key.clone(), bytes.clone(), *expires).await?;
+                last.clone_from(&item.key);
+            }
+        }
+        self.write(topology, logged).await
+    }
+
+    /// The way for the shard that begins with these keys. In a cluster that runs, the owners may have other keys.
+    async fn choose_way(&self, topology: &Topology, items: &[Item]) -> Result<Way<'a>> {
+        let Item { shard, content, .. } = &items[0];
+        if !topology.opening || is_small(items) || matches!(content, Content::Record(_)) {
+            return Ok(Way::Log);
+        }
+        let strong = &self.writer.core.serving()?.strong;
+        let load = strong.begin_load(*shard, self.restore.floor).await?;
+        Ok(load.map_or(Way::Log, |load| Way::Tables(Box::new(load), Bytes::new())))
+    }
+
+    async fn end_shard(&self, open: Option<(ShardId, Way<'a>)>) -> Result<()> {
+        let Some((shard, Way::Tables(load, last))) = open else {
+            return Ok(());
+        };
+        load.finish().await?;
+        // An empty transaction elects a leader.
+        let core = &self.writer.core;
+        let deadline = core.env.deadline(core.settings.timeout());
+        let request = TransactRequest::new(shard, [], deadline, core.env.trace());
+        core.route(&request).await?.only()?;
+        *self.loaded.lock() = Some((shard, last));
+        Ok(())
+    }
+
+    /// Writes keys to the logs of their owners, and counts them as loaded.
     async fn write(&self, topology: &Topology, items: Vec<Item>) -> Result<()> {
+        let Some(last) = items.last().map(|last| (last.shard, last.key.clone())) else {
+            return Ok(());
+        };
+        let core = &self.writer.core;
+        let now_ms = core.env.unix_ms();
         let mut values = Vec::new();
-        let mut records: Vec<(ShardId, Vec<ArchivedRecord>)> = Vec::new();
+        let mut records = BTreeMap::<ShardId, Vec<ArchivedRecord>>::new();
         for item in items {
-            let (Content::Record(record), false) = (&item.content, topology.opening) else {
+            let Content::Record(record) = item.content else {
                 values.push(item);
                 continue;
             };
             let archived = ArchivedRecord {
                 is_inherited: item.generation != Some(self.head.generation),
                 key: item.key,
-                record: record.clone(),
+                record,
             };
-            match records.last_mut() {
-                Some((shard, of_shard)) if *shard == item.shard => of_shard.push(archived),
-                _ => records.push((item.shard, vec![archived])),
+            let of_shard = records.entry(item.shard).or_default();
+            if topology.opening {
+                let bucket = self
+                    .head
+                    .buckets
+                    .iter()
+                    .find(|bucket| bucket.id == item.shard.bucket);
+                let resolver = bucket.ok_or_else(|| gone(item.shard.bucket))?.resolver;
+                of_shard.extend(archived.reissued(self.restore.floor, resolver, now_ms)?);
+            } else {
+                of_shard.push(archived);
             }
         }
+        let exchange = &core.serving()?.eventual.exchange;
+        let check = || self.loader.check_lease();
+        let mut loads = Vec::new();
         for (shard, records) in &records {
-            self.loader.check_lease()?;
-            self.writer
-                .core
-                .serving()?
-                .eventual
-                .exchange
-                .load(*shard, records)
-                .await?;
+            loads.push(exchange.load(*shard, records, &check));
         }
+        stream::iter(loads)
+            .buffer_unordered(SHARDS_AT_ONCE)
+            .try_collect::<()>()
+            .await?;
         self.loader
             .store()
             .load_archived(&self.head.buckets, values)
-            .await
+            .await?;
+        *self.loaded.lock() = Some(last);
+        Ok(())
     }
 
     /// Deletes the keys of the survivors' replicas that the archive lacks: later writes had deleted them.

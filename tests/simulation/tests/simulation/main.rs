@@ -7,6 +7,7 @@ mod archive;
 mod archive_costs;
 mod archive_faults;
 mod archive_healing;
+mod archive_loads;
 mod archive_seeds;
 mod archive_waits;
 mod availability;

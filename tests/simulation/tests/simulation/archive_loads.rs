@@ -1,0 +1,137 @@
+//! A new cluster loads large shards as tables, while its members fail.
+
+use std::time::Duration;
+
+use ringkeep::{Consistency, ReadOptions, Settings};
+use ringkeep_base::PartitionId;
+use ringkeep_base::planted::Bug;
+use ringkeep_simulation::deployment::Deployment;
+use ringkeep_simulation::journal::Load;
+use ringkeep_wire::LinkQuality;
+
+use crate::archive::SECOND;
+use crate::planted::is_caught;
+use crate::seeds::{on_all_threads, seeds};
+
+const KEYS: u16 = 400;
+const PARTITIONS: u16 = 2;
+
+fn value(number: u16) -> Vec<u8> {
+    number.to_le_bytes().repeat(10_000)
+}
+
+/// Disturbs a cold start. Returns whether all replicas then have all keys.
+fn is_loaded_despite(seed: u64, disturb: impl AsyncFnOnce(&Deployment)) -> bool {
+    let tune = |settings: &mut Settings| settings.partitions = PARTITIONS.into();
+    Deployment::run_archived(seed, 3, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        let bucket = app.oldest().default_bucket();
+        for number in 0..KEYS {
+            bucket
+                .put(format!("large{number}"), value(number))
+                .await
+                .unwrap();
+        }
+        app.stop(&[0, 1, 2]).await;
+        app.network.set_usual(LinkQuality {
+            delay_per_mb: SECOND,
+            ..LinkQuality::default()
+        });
+        app.add_many(3).await;
+        app.await_head("the takeover", &|head| head.generation == 2)
+            .await;
+        disturb(app).await;
+        app.network.set_usual(LinkQuality::default());
+        let head = app
+            .await_head("the load", &|head| head.restore.is_none())
+            .await;
+        app.env.sleep(SECOND * 60).await;
+        app.settle().await;
+        for replica in app.running() {
+            let bucket = app.node(replica).default_bucket();
+            for number in 0..KEYS {
+                let own_replica = ReadOptions {
+                    consistency: Some(Consistency::One),
+                    ..ReadOptions::default()
+                };
+                let found = bucket.get(format!("large{number}")).options(own_replica);
+                if found.await.unwrap() != Some(value(number).into()) {
+                    return false;
+                }
+            }
+        }
+        app.await_generation(head.generation).await;
+        true
+    })
+}
+
+async fn wait_a_little(app: &Deployment) {
+    app.env
+        .sleep(Duration::from_millis(10 + app.env.random_below(5_000)))
+        .await;
+}
+
+fn any_replica(app: &Deployment) -> u32 {
+    app.running()[usize::try_from(app.env.random_below(3)).unwrap()]
+}
+
+async fn fail(app: &Deployment) {
+    let replica = any_replica(app);
+    match app.env.random_below(6) {
+        0 => app.kill(replica),
+        1 => app.cut_power(replica),
+        2 => {
+            app.kill(replica);
+            app.wipe(replica);
+        }
+        3 => {
+            app.pause_switch(replica).begin();
+            app.env
+                .sleep(Duration::from_secs(app.env.random_below(60)))
+                .await;
+            return app.pause_switch(replica).end();
+        }
+        4 => {
+            app.lose(&[replica]);
+            return app.add_many(1).await;
+        }
+        _ => {
+            let all = app.running();
+            for replica in &all {
+                app.cut_power(*replica);
+            }
+            wait_a_little(app).await;
+            for replica in all {
+                app.start(replica).await;
+            }
+            return;
+        }
+    }
+    wait_a_little(app).await;
+    app.start(replica).await;
+}
+
+#[test]
+fn tables_are_loaded_despite_kills_pauses_and_power_failures() {
+    on_all_threads(seeds(12, 300), |seed| {
+        let is_loaded = is_loaded_despite(seed, async |app| {
+            for _ in 0..=seed % 3 {
+                wait_a_little(app).await;
+                if app.head().await.restore.is_some() {
+                    fail(app).await;
+                }
+            }
+        });
+        assert!(is_loaded, "seed {seed}");
+    });
+}
+
+#[test]
+fn a_load_that_skips_lost_pages_is_caught() {
+    is_caught(Bug::LoadSkipsLostPages, |seed| {
+        !is_loaded_despite(seed, async |app| {
+            wait_a_little(app).await;
+            app.ruin(any_replica(app), PartitionId(0));
+        })
+    });
+}
