@@ -1,13 +1,10 @@
-//! Merges records of the archive into the copies of a shard that is new, or has lost a majority of its owners. The
-//! archive is one more replica, so a record that arrives late or twice does no harm.
+//! Merges records of the archive into the copies of a shard that has lost a majority of its owners. The archive is one
+//! more replica, so a record that arrives late or twice does no harm.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
-use ringkeep_base::ids::{Actor, CopyNumber, Dot, Time};
-use ringkeep_causality::{Record, Sibling, decode, encode};
-use ringkeep_ring::Resolver;
 
 use super::exchange::Exchange;
 use super::ingest::{BATCH_RECORDS, Batcher, Delivery};
@@ -30,55 +27,12 @@ pub struct ArchivedRecord {
     pub is_inherited: bool,
 }
 
-/// The issuer of the values that a new cluster loads. No member has such a copy.
-const LOADER: Actor = Actor {
-    node: NodeNumber(0),
-    copy: CopyNumber(u64::MAX),
-};
-
-impl ArchivedRecord {
-    /// The visible values for a new cluster, whose members have the numbers of the old ones. They get versions just below
-    /// `floor`, in their order, and the same from each loader. `None` if a `get` would find no value.
-    ///
-    /// # Errors
-    /// `Corruption` for an invalid record.
-    pub fn reissued(self, floor: Time, resolver: Resolver, now_ms: u64) -> Result<Option<Self>> {
-        let old = decode(&self.record)?;
-        let is_hidden = resolver == Resolver::Lww && old.shown(now_ms).is_none();
-        if is_hidden || old.live(now_ms).next().is_none() {
-            return Ok(None);
-        }
-        let mut new = Record::default();
-        let first = floor.0.saturating_sub(old.siblings.len() as u64);
-        for (time, sibling) in (first..).map(Time).zip(old.siblings) {
-            let dot = Dot {
-                time,
-                actor: LOADER,
-            };
-            new.clock.observe(dot);
-            if sibling.is_live(now_ms) {
-                new.siblings.push(Sibling { dot, ..sibling });
-            }
-        }
-        Ok(Some(Self {
-            key: self.key,
-            record: encode(&new),
-            is_inherited: false,
-        }))
-    }
-}
-
 impl Exchange {
-    /// Stores records, in the order of their keys, on a majority of a shard's owners, as long as `check` passes.
+    /// Stores records, in the order of their keys, on a majority of a shard's owners.
     ///
     /// # Errors
     /// `QuorumUnavailable` if too few owners answer, or if the owners change. It can be repeated.
-    pub async fn load(
-        &self,
-        shard: ShardId,
-        records: &[ArchivedRecord],
-        check: &(dyn Fn() -> Result<()> + Sync),
-    ) -> Result<()> {
+    pub async fn load(&self, shard: ShardId, records: &[ArchivedRecord]) -> Result<()> {
         let topology = current(self.context.source.as_ref())?;
         let bucket = topology
             .buckets
@@ -99,8 +53,6 @@ impl Exchange {
             let needs = try_join_all(lookups).await?;
             let mut batcher = Batcher::default();
             let now = self.context.replica.clock.now();
-            // After a later pause, the owners refuse the records as stale.
-            check()?;
             for (archived, _) in chunk.iter().zip(needs).filter(|(_, is_needed)| *is_needed) {
                 if let Some(batch) =
                     batcher.add(route, now, archived.key.clone(), archived.record.clone())
@@ -164,9 +116,6 @@ impl Exchange {
         let route = batch.route;
         let mut owners = topology.owners(route.partition, bucket);
         owners.retain(|owner| !topology.is_removed(*owner));
-        // Each batch would wait for a silent owner. Anti-entropy repairs that one.
-        let own = self.context.replica.number();
-        owners.retain(|owner| *owner == own || self.context.peers.is_healthy(*owner));
         let deliveries = join_all(
             owners
                 .iter()

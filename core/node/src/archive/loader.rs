@@ -69,11 +69,15 @@ impl Backend for Loader {
         self: Arc<Self>,
         request: ReadRequest,
     ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
-        Arc::clone(&self.core).read(request)
+        Box::pin(async move { self.core.read_anywhere(&request, false).await })
     }
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
-        Arc::clone(&self.core).write(request)
+        Box::pin(async move {
+            let _guard = self.core.gate.enter()?;
+            self.check_lease()?;
+            self.core.write_anywhere(&request, false).await
+        })
     }
 
     fn transact(

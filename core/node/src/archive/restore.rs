@@ -1,13 +1,12 @@
 //! Loads shards from the archive: all of them into a new cluster, or those that have lost their majority into one that
 //! runs. The head names the member that loads, and its progress, so that any other can go on from there.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use ringkeep_peers::{TransactRequest, gone};
+
+use ringkeep_peers::TransactRequest;
 use ringkeep_strong::ShardLoad;
 
 use super::head::HeadWriter;
@@ -39,8 +38,8 @@ pub(super) const CHUNK_BYTES: usize = 2 << 20;
 /// A smaller shard is not worth a table and an election, and is loaded by commands.
 const TABLE_BYTES_MIN: usize = 512 << 10;
 
-/// The eventual shards that are loaded at the same time.
-const SHARDS_AT_ONCE: usize = 16;
+/// A restore may count this many bytes more for the siblings of a record than its encoding has.
+const SIBLINGS_BYTES: usize = 64 << 10;
 
 /// How much of the archive is checked before members are declared dead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -368,16 +367,20 @@ impl<'a> Load<'a> {
                     .await?;
             }
             self.await_owners().await?;
-            if let Err(error) = self.load_keys(&topology).await {
+            let loaded = self.load_keys(&topology).await;
+            if loaded.is_err() {
                 // The next attempt could repeat a finished shard only by commands.
                 let _best_effort = self.record_progress().await;
-                return Err(error);
             }
+            let largest_bytes = loaded?;
             let mut marks = Vec::new();
-            if topology.opening {
-                marks = eventual::present_marks(self.writer, &self.head).await?;
-            } else {
+            if !topology.opening {
                 self.discard_others(&topology).await?;
+            } else if largest_bytes + SIBLINGS_BYTES
+                < self.writer.core.settings.limits.record_bytes as usize
+            {
+                // Otherwise siblings may have got keys of their own. The old marks then let the shards be uploaded again.
+                marks = eventual::present_marks(self.writer, &self.head).await?;
             }
             marks.extend(strong::present_marks(self.writer, &self.head).await?);
             self.writer.sync_disks().await?;
@@ -414,7 +417,9 @@ impl<'a> Load<'a> {
         }
     }
 
-    async fn load_keys(&self, topology: &Topology) -> Result<()> {
+    /// Returns the size of the largest record of an eventual bucket.
+    async fn load_keys(&self, topology: &Topology) -> Result<usize> {
+        let mut largest_bytes = 0;
         let after = self.loaded.lock().clone();
         let mut open = after.as_ref().map(|(shard, _)| (*shard, Way::Log));
         let mut reader = self.writer.archive.reader(&self.head, None, after);
@@ -423,6 +428,11 @@ impl<'a> Load<'a> {
             self.writer.propose(TopologyChange::Seal).await?;
         }
         while let Some(last) = items.last() {
+            for item in &items {
+                if let Content::Record(record) = &item.content {
+                    largest_bytes = largest_bytes.max(record.len());
+                }
+            }
             // The way of a shard must not depend on where a chunk ends: owners with half a table take no commands.
             let start = items.partition_point(|item| item.shard != last.shard);
             let is_undecided = start > 0 && is_small(&items[start..]);
@@ -438,7 +448,8 @@ impl<'a> Load<'a> {
             );
             self.writer.core.archive_status.show(activity);
         }
-        self.end_shard(open).await
+        self.end_shard(open).await?;
+        Ok(largest_bytes)
     }
 
     /// Loads the next keys. `open` is the shard of the last one so far.
@@ -501,48 +512,40 @@ impl<'a> Load<'a> {
         Ok(())
     }
 
-    /// Writes keys to the logs of their owners, and counts them as loaded.
+    /// Writes keys to the logs of their owners, and counts them as loaded. A cluster that runs merges eventual records
+    /// with those of the survivors.
     async fn write(&self, topology: &Topology, items: Vec<Item>) -> Result<()> {
         let Some(last) = items.last().map(|last| (last.shard, last.key.clone())) else {
             return Ok(());
         };
-        let core = &self.writer.core;
-        let now_ms = core.env.unix_ms();
         let mut values = Vec::new();
-        let mut records = BTreeMap::<ShardId, Vec<ArchivedRecord>>::new();
+        let mut records: Vec<(ShardId, Vec<ArchivedRecord>)> = Vec::new();
         for item in items {
-            let Content::Record(record) = item.content else {
+            let (Content::Record(record), false) = (&item.content, topology.opening) else {
                 values.push(item);
                 continue;
             };
             let archived = ArchivedRecord {
                 is_inherited: item.generation != Some(self.head.generation),
                 key: item.key,
-                record,
+                record: record.clone(),
             };
-            let of_shard = records.entry(item.shard).or_default();
-            if topology.opening {
-                let bucket = self
-                    .head
-                    .buckets
-                    .iter()
-                    .find(|bucket| bucket.id == item.shard.bucket);
-                let resolver = bucket.ok_or_else(|| gone(item.shard.bucket))?.resolver;
-                of_shard.extend(archived.reissued(self.restore.floor, resolver, now_ms)?);
-            } else {
-                of_shard.push(archived);
+            match records.last_mut() {
+                Some((shard, of_shard)) if *shard == item.shard => of_shard.push(archived),
+                _ => records.push((item.shard, vec![archived])),
             }
         }
-        let exchange = &core.serving()?.eventual.exchange;
-        let check = || self.loader.check_lease();
-        let mut loads = Vec::new();
         for (shard, records) in &records {
-            loads.push(exchange.load(*shard, records, &check));
+            self.loader.check_lease()?;
+            self.writer
+                .core
+                .serving()?
+                .eventual
+                .exchange
+                .load(*shard, records)
+                .await?;
         }
-        stream::iter(loads)
-            .buffer_unordered(SHARDS_AT_ONCE)
-            .try_collect::<()>()
-            .await?;
+
         self.loader
             .store()
             .load_archived(&self.head.buckets, values)
