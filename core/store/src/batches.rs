@@ -1,7 +1,7 @@
 //! Runs many independent commands on a strong bucket. Those of a shard share a transaction, and the transactions for
 //! a node share a batch. Commands on the same key keep their order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
 use ringkeep_commands::Calls;
@@ -130,8 +130,7 @@ impl Bucket {
             let outcomes = self
                 .send(resolved, transactions, many, reply_bytes_max)
                 .await;
-            let mut errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
-            let outage = errors.find(|error| is_outage(error)).cloned();
+            let mut outages = BTreeMap::new();
             for ((partition, indexes), outcome) in sent.into_iter().zip(outcomes) {
                 match outcome {
                     Ok(Executed { version, replies }) => {
@@ -147,6 +146,9 @@ impl Bucket {
                         stopped.insert(partition);
                     }
                     Err(mut error) => {
+                        if is_outage(&error) {
+                            outages.insert(partition, error.kind());
+                        }
                         if error.exceeds_reply() && self.reply_limit().is_some() {
                             // The port repeats the transaction in a larger room.
                             stopped.insert(partition);
@@ -161,14 +163,14 @@ impl Bucket {
                 }
             }
             // The client of a port may have given up, and gone on at another node. Further commands would overwrite that.
-            if let Some(outage) = outage
-                && self.reply_limit().is_some()
-            {
+            // So the port decides about those of the shards that work.
+            if !outages.is_empty() && self.reply_limit().is_some() {
                 let text =
-                    "it was not sent, because the cluster has failed to answer a command beside it";
-                let unsent = Error::new(outage.kind(), text);
-                for result in &mut results {
-                    result.get_or_insert_with(|| Err(unsent.clone()));
+                    "it was not sent, because an earlier command for its partition got no answer";
+                for (result, call) in results.iter_mut().zip(calls.iter()) {
+                    if let Some(kind) = outages.get(&resolved.partition(call.key())) {
+                        result.get_or_insert_with(|| Err(Error::new(*kind, text)));
+                    }
                 }
                 break;
             }
@@ -292,7 +294,8 @@ fn runs_alone<'a>(error: &Error, mut calls: impl Iterator<Item = &'a Call>) -> b
     match error.kind() {
         _ if error.maybe_applied() => false,
         ErrorKind::InvalidArgument | ErrorKind::Overloaded | ErrorKind::Closed => true,
-        ErrorKind::StorageFull => calls.any(|call| !call.writes() || call.command == Command::Del),
+        ErrorKind::StorageFull => calls
+            .any(|call| !call.writes() || matches!(call.command, Command::Del | Command::Unlink)),
         _ => false,
     }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesOrdered;
+use ringkeep::Error;
 use ringkeep::{Env, ErrorKind, Result};
 use ringkeep_base::env::{BoxFuture, Deadline, poll_once};
 use ringkeep_base::quota::Charge;
@@ -27,6 +28,7 @@ use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Stream};
 use super::channels::Subscriptions;
 use super::command::{self, Command, Run};
 use super::keyspace::Keyspace;
+use super::keyspace::OUTAGES;
 use super::reply::Reply;
 use super::request::{Malformed, Parser, Request, RequestLimits};
 use super::session::Session;
@@ -111,10 +113,14 @@ impl<'a> InFlight<'a> {
     }
 }
 
-/// Whether a command has failed because the cluster did not answer.
-fn is_outage(reply: &Reply) -> bool {
-    let kinds = [ErrorKind::Timeout, ErrorKind::QuorumUnavailable];
-    matches!(reply, Reply::Error(text) if kinds.iter().any(|kind| text.starts_with(kind.code())))
+/// The error of a command that has failed because the cluster did not answer.
+fn outage_of(reply: &Reply) -> Option<ErrorKind> {
+    let Reply::Error(text) = reply else {
+        return None;
+    };
+    OUTAGES
+        .into_iter()
+        .find(|kind| text.starts_with(kind.code()))
 }
 
 pub(super) struct Connection {
@@ -131,8 +137,11 @@ pub(super) struct Connection {
     commands_in_turn: u32,
     /// `None` until a command of this turn has run by itself.
     turn_end: Option<Deadline>,
-    /// Whether the cluster has failed to answer a command of the present pipeline.
+    /// Whether the cluster has failed to answer a command of the present pipeline. Its later writes are refused: the
+    /// client may have given up unnoticed, and they would overwrite what it has written through another node.
     has_seen_outage: bool,
+    /// `Keyspace::quorum_failures` when the next batch began to wait for the quota.
+    failures_before_wait: Option<u64>,
 }
 
 impl Connection {
@@ -155,6 +164,7 @@ impl Connection {
             commands_in_turn: 0,
             turn_end: None,
             has_seen_outage: false,
+            failures_before_wait: None,
         }
     }
 
@@ -193,13 +203,35 @@ impl Connection {
             self.keyspace.principal = self.session.access.principal;
             let batch = self.read_batch();
             if batch.is_empty() {
-                self.has_seen_outage = false;
+                self.has_seen_outage &= !self.socket.input.bytes.is_empty();
                 self.wait(Need::Input).await?;
                 continue;
             }
+            self.has_seen_outage |= self.has_waited_through_outage();
             let _room = self.reserve(&batch);
             self.run_batch(batch).await?;
+            if self.has_seen_outage {
+                self.has_seen_outage = self.is_within_pipeline().await;
+            }
         }
+    }
+
+    /// Whether a command of another connection has failed for lack of a majority while this one waited for the quota.
+    fn has_waited_through_outage(&mut self) -> bool {
+        let before = self.failures_before_wait.take();
+        before.is_some_and(|before| before != self.quorum_failures())
+    }
+
+    /// Whether the client has sent more than the commands that are answered. It sends no reply, which would cause more.
+    async fn is_within_pipeline(&mut self) -> bool {
+        if self.make_space(Need::Input) {
+            self.socket.receive_now().await;
+        }
+        !self.socket.input.bytes.is_empty()
+    }
+
+    fn quorum_failures(&self) -> u64 {
+        self.keyspace.quorum_failures.load(Ordering::Acquire)
     }
 
     fn read_batch(&mut self) -> Batch {
@@ -287,8 +319,16 @@ impl Connection {
     ) -> Result<(), End> {
         let keyspace = self.keyspace.clone();
         let mut in_flight = InFlight::default();
+        let is_unanswered = |result: &Result<_>| {
+            result
+                .as_ref()
+                .is_err_and(|error| OUTAGES.contains(&error.kind()))
+        };
+        let has_outage = results.iter().flatten().any(is_unanswered);
         let calls = batch.calls.iter().zip(&batch.commands).skip(first);
         for ((call, command), result) in calls.zip(results) {
+            // The call that has failed may come later in the batch.
+            self.has_seen_outage |= has_outage && result.is_none();
             while !in_flight.is_empty() && !self.may_overlap(call, batch, &in_flight) {
                 self.answer_oldest(&mut in_flight).await?;
             }
@@ -304,6 +344,9 @@ impl Connection {
                 // The client's token has changed since the batch was read.
                 self.answer_all(&mut in_flight).await?;
                 self.say(&refusal);
+            } else if self.has_seen_outage && call.writes() {
+                self.answer_all(&mut in_flight).await?;
+                self.refuse_after_outage();
             } else if call.writes() || !self.socket.is_gone {
                 self.start(&keyspace, call, &mut in_flight).await;
                 self.check_turn().await;
@@ -323,8 +366,9 @@ impl Connection {
         let mut commands = batch.commands.iter().take(window.end).skip(window.start);
         let is_allowed = window.start == 0 || commands.all(|command| self.session.allows(command));
         let calls = batch.calls.slice(window);
+        let writes = calls.iter().any(Call::writes);
+        let is_allowed = is_allowed && !(writes && self.has_seen_outage);
         if batch.shares_transactions() && calls.len() > 1 && is_allowed && !self.socket.is_gone {
-            let writes = calls.iter().any(Call::writes);
             let running = self.keyspace.run_together(&calls);
             if let Some(results) = self.socket.transfer_during(running, writes).await {
                 return results;
@@ -343,7 +387,7 @@ impl Connection {
     }
 
     fn may_go_on(&self) -> bool {
-        !self.socket.output.is_full() && !self.must_end() && !self.has_seen_outage
+        !self.socket.output.is_full() && !self.must_end()
     }
 
     /// Starts a call. Most local ones end at once.
@@ -423,6 +467,12 @@ impl Connection {
         }
         if self.socket.is_gone && !command.has_effect() {
             return;
+        }
+        if self.has_seen_outage && (command.writes || command.name == "exec") {
+            if command.name == "exec" {
+                self.session.transaction = Transaction::default();
+            }
+            return self.refuse_after_outage();
         }
         if let Some(reply) = self.execute(command, request).await {
             match command.run {
@@ -509,7 +559,12 @@ impl Connection {
     }
 
     fn say(&mut self, reply: &Reply) {
-        self.has_seen_outage |= is_outage(reply);
+        if let Some(outage) = outage_of(reply) {
+            self.has_seen_outage = true;
+            if outage == ErrorKind::QuorumUnavailable {
+                self.keyspace.quorum_failures.fetch_add(1, Ordering::AcqRel);
+            }
+        }
         if !self.socket.is_gone {
             let was_full = self.socket.output.is_full();
             self.socket.output.push(reply, self.session.version);
@@ -518,6 +573,11 @@ impl Connection {
                 self.renew_read_rate();
             }
         }
+    }
+
+    fn refuse_after_outage(&mut self) {
+        let text = "the write was not run, because it has waited behind a command that the cluster did not answer";
+        self.say(&Error::new(ErrorKind::Timeout, text).into());
     }
 
     fn end_with(&mut self, reply: &Reply) {
@@ -604,11 +664,6 @@ impl Connection {
 
     /// Waits until the next command may start.
     async fn wait_for_turn(&mut self) -> Result<(), End> {
-        // Such a client has given up, and may go on at another node. The rest of its pipeline would overwrite that.
-        if self.has_seen_outage && self.has_closed().await {
-            self.session.ends = true;
-        }
-
         loop {
             if self.socket.output.is_full() {
                 self.socket.send_now().await;
@@ -692,6 +747,8 @@ impl Connection {
             self.deadlines.room = None;
             return Ok(());
         }
+        let failures = self.quorum_failures();
+        self.failures_before_wait.get_or_insert(failures);
         let start = || self.env.deadline(self.session.shared.room_wait_max);
         if self.deadlines.room.get_or_insert_with(start).passed() {
             self.say(&Reply::from(self.keyspace.quota.refuse()));

@@ -53,6 +53,9 @@ pub(super) async fn run_request(
 
 /// Runs a call by itself. Its keys may lie on different nodes.
 pub(super) async fn run_call(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<Reply> {
+    if call.command == Command::MSet && call.arguments.len() % 2 == 1 {
+        return Ok(Reply::wrong_arity("mset"));
+    }
     let has_several_keys = call.keys().nth(1).is_some();
     if has_several_keys && call.writes() {
         // One invalid key must not leave the others written.
@@ -73,7 +76,6 @@ pub(super) async fn run_call(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<R
         }
     }
     match call.command {
-        Command::MSet if call.arguments.len() % 2 == 1 => Ok(Reply::wrong_arity("mset")),
         Command::MGet => {
             let call = &*call;
             let read = |limited| async move { run_for_each_key(&limited, call).await };
@@ -235,6 +237,9 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             .map(|all| bucket.limited(all / concurrency));
         let share = share.as_ref().unwrap_or(bucket);
         let failed = &CancellationToken::new();
+        if done.iter().flatten().any(Result::is_err) {
+            failed.cancel();
+        }
         let finish = |(call, done): (Call, Option<Result<Reply>>)| async move {
             match done {
                 Some(done) => done,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use ringkeep::{Bucket, Error, ErrorKind, Kind, Result, Settings, Store};
 use ringkeep_base::capacity::ITEM_BYTES;
@@ -21,6 +22,8 @@ use super::reply::Reply;
 
 /// The bucket in which the ports share their scripts.
 const BUCKET_SCRIPTS: &str = "redis-scripts";
+/// The errors of a command that the cluster did not answer.
+pub(super) const OUTAGES: [ErrorKind; 2] = [ErrorKind::Timeout, ErrorKind::QuorumUnavailable];
 
 /// The properties of a bucket that decide how its commands run.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +45,8 @@ pub struct Keyspace {
     pub(super) principal: u64,
     /// Cursors of running scans.
     pub(super) cursors: Arc<Cursors>,
+    /// The commands of all connections that have failed for lack of a majority.
+    pub(super) quorum_failures: Arc<AtomicU64>,
     /// For a call in a pipeline. It is canceled once the client has the earlier replies.
     behind: Option<CancellationToken>,
 }
@@ -65,6 +70,7 @@ impl Keyspace {
             quota,
             principal: 0,
             cursors: Arc::new(Cursors::new(first)),
+            quorum_failures: Arc::default(),
             behind: None,
         }
     }
@@ -284,7 +290,18 @@ impl Keyspace {
         {
             return Err(error);
         }
+        if self.known_rules().is_none() {
+            self.check_majority().await?;
+        }
         Ok(self.known_rules())
+    }
+
+    /// Fails if this node is cut off. It then cannot know that a bucket is missing.
+    pub(super) async fn check_majority(&self) -> Result<()> {
+        match self.store.default_bucket().read("?").await {
+            Err(error) if OUTAGES.contains(&error.kind()) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Like `known_rules`, but waits until this node knows the bucket. Creates it if it is one of the port's own.

@@ -88,7 +88,8 @@ impl Scripts {
                     let _unknown_if_invalid = self.load(&source);
                 }
                 Err(error) if error.kind() != ErrorKind::NoSuchBucket => return Err(error),
-                _ => {}
+                Err(_) => keyspace.check_majority().await?,
+                Ok(None) => {}
             }
         }
         Ok(self.get(hash).is_some())

@@ -76,6 +76,12 @@ impl Socket {
         }
     }
 
+    /// Reads what has arrived, without waiting or sending. The next transfer meets an end or an error again.
+    pub(super) async fn receive_now(&mut self) {
+        let read = tokio::task::unconstrained(self.stream.read_buf(&mut self.input.bytes));
+        let _received = poll_once(pin!(read)).await;
+    }
+
     /// Transfers bytes until some work ends, because it may need the memory that sending frees. Work that only reads
     /// is given up when the client has gone.
     pub(super) async fn transfer_during<T>(

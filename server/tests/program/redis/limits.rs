@@ -510,3 +510,18 @@ async fn no_command_of_a_batch_begins_after_an_outage() {
         "{last}"
     );
 }
+
+#[tokio::test]
+async fn the_later_writes_of_a_pipeline_are_refused_after_an_outage() {
+    let mut options = ClusterOptions::default();
+    options.settings.timeout_ms = 2_000;
+    let cluster = Cluster::start(options).await.unwrap();
+    let gateway = super::gateway::gateway(&cluster.node(0).unwrap()).await;
+    let mut talk = Talk::to(&gateway).await;
+    cluster.partition(&[vec![0]]).unwrap();
+    let later = "SET a 1\r\nSET b 1\r\nMULTI\r\nSET c 1\r\nEXEC\r\nMSET d 1 e 1\r\n";
+    talk.send(&format!("GET k\r\nPING\r\n{later}")).await;
+    let lines = talk.lines(8).await;
+    let is_refused = |line: &&String| line.contains("was not run");
+    assert_eq!(lines.iter().filter(is_refused).count(), 4, "{lines:?}");
+}
