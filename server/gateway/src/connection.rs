@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesOrdered;
-use ringkeep::Error;
-use ringkeep::{Env, ErrorKind, Result};
+
+use ringkeep::{Env, Result};
 use ringkeep_base::env::{BoxFuture, Deadline, poll_once};
 use ringkeep_base::quota::Charge;
 use ringkeep_commands::Call;
@@ -28,7 +28,7 @@ use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Stream};
 use super::channels::Subscriptions;
 use super::command::{self, Command, Run};
 use super::keyspace::Keyspace;
-use super::keyspace::OUTAGES;
+use super::outage::{self, Outage, is_outage};
 use super::reply::Reply;
 use super::request::{Malformed, Parser, Request, RequestLimits};
 use super::session::Session;
@@ -113,16 +113,6 @@ impl<'a> InFlight<'a> {
     }
 }
 
-/// The error of a command that has failed because the cluster did not answer.
-fn outage_of(reply: &Reply) -> Option<ErrorKind> {
-    let Reply::Error(text) = reply else {
-        return None;
-    };
-    OUTAGES
-        .into_iter()
-        .find(|kind| text.starts_with(kind.code()))
-}
-
 pub(super) struct Connection {
     env: Env,
     socket: Socket,
@@ -137,11 +127,7 @@ pub(super) struct Connection {
     commands_in_turn: u32,
     /// `None` until a command of this turn has run by itself.
     turn_end: Option<Deadline>,
-    /// Whether the cluster has failed to answer a command of the present pipeline. Its later writes are refused: the
-    /// client may have given up unnoticed, and they would overwrite what it has written through another node.
-    has_seen_outage: bool,
-    /// `Keyspace::quorum_failures` when the next batch began to wait for the quota.
-    failures_before_wait: Option<u64>,
+    outage: Outage,
 }
 
 impl Connection {
@@ -155,6 +141,7 @@ impl Connection {
         Self {
             socket: Socket::new(stream, &env, session.quota()),
             deadlines: Deadlines::start(&env, &session),
+            outage: Outage::new(&env, &keyspace.unanswered),
             env,
             permit,
             session,
@@ -163,8 +150,6 @@ impl Connection {
             recent_reply_bytes: VALUE_BYTES_MAX,
             commands_in_turn: 0,
             turn_end: None,
-            has_seen_outage: false,
-            failures_before_wait: None,
         }
     }
 
@@ -203,35 +188,29 @@ impl Connection {
             self.keyspace.principal = self.session.access.principal;
             let batch = self.read_batch();
             if batch.is_empty() {
-                self.has_seen_outage &= !self.socket.input.bytes.is_empty();
-                self.wait(Need::Input).await?;
+                if !self.continues_refused_pipeline().await {
+                    self.wait(Need::Input).await?;
+                }
                 continue;
             }
-            self.has_seen_outage |= self.has_waited_through_outage();
+            self.outage.note_batch();
             let _room = self.reserve(&batch);
             self.run_batch(batch).await?;
-            if self.has_seen_outage {
-                self.has_seen_outage = self.is_within_pipeline().await;
-            }
         }
     }
 
-    /// Whether a command of another connection has failed for lack of a majority while this one waited for the quota.
-    fn has_waited_through_outage(&mut self) -> bool {
-        let before = self.failures_before_wait.take();
-        before.is_some_and(|before| before != self.quorum_failures())
-    }
-
-    /// Whether the client has sent more than the commands that are answered. It sends no reply, which would cause more.
-    async fn is_within_pipeline(&mut self) -> bool {
-        if self.make_space(Need::Input) {
-            self.socket.receive_now().await;
+    /// Reads on after an outage, and returns whether more has arrived. It sends no reply, which would cause more.
+    async fn continues_refused_pipeline(&mut self) -> bool {
+        if !self.outage.refuses_writes() || !self.make_space(Need::Input) {
+            return false;
         }
-        !self.socket.input.bytes.is_empty()
-    }
-
-    fn quorum_failures(&self) -> u64 {
-        self.keyspace.quorum_failures.load(Ordering::Acquire)
+        let before = self.socket.input.bytes.len();
+        self.socket.receive_now().await;
+        let has_more = self.socket.input.bytes.len() > before;
+        if !has_more {
+            self.outage.note_drained(before > 0);
+        }
+        has_more
     }
 
     fn read_batch(&mut self) -> Batch {
@@ -319,16 +298,13 @@ impl Connection {
     ) -> Result<(), End> {
         let keyspace = self.keyspace.clone();
         let mut in_flight = InFlight::default();
-        let is_unanswered = |result: &Result<_>| {
-            result
-                .as_ref()
-                .is_err_and(|error| OUTAGES.contains(&error.kind()))
-        };
-        let has_outage = results.iter().flatten().any(is_unanswered);
+        let is_unanswered = |result: &Result<_>| result.as_ref().is_err_and(is_outage);
+        // The call that has failed may come later in the batch.
+        if results.iter().flatten().any(is_unanswered) {
+            self.outage.begin();
+        }
         let calls = batch.calls.iter().zip(&batch.commands).skip(first);
         for ((call, command), result) in calls.zip(results) {
-            // The call that has failed may come later in the batch.
-            self.has_seen_outage |= has_outage && result.is_none();
             while !in_flight.is_empty() && !self.may_overlap(call, batch, &in_flight) {
                 self.answer_oldest(&mut in_flight).await?;
             }
@@ -344,9 +320,9 @@ impl Connection {
                 // The client's token has changed since the batch was read.
                 self.answer_all(&mut in_flight).await?;
                 self.say(&refusal);
-            } else if self.has_seen_outage && call.writes() {
+            } else if self.outage.refuses_writes() && call.writes() {
                 self.answer_all(&mut in_flight).await?;
-                self.refuse_after_outage();
+                self.say(&outage::refusal());
             } else if call.writes() || !self.socket.is_gone {
                 self.start(&keyspace, call, &mut in_flight).await;
                 self.check_turn().await;
@@ -367,7 +343,7 @@ impl Connection {
         let is_allowed = window.start == 0 || commands.all(|command| self.session.allows(command));
         let calls = batch.calls.slice(window);
         let writes = calls.iter().any(Call::writes);
-        let is_allowed = is_allowed && !(writes && self.has_seen_outage);
+        let is_allowed = is_allowed && !(writes && self.outage.refuses_writes());
         if batch.shares_transactions() && calls.len() > 1 && is_allowed && !self.socket.is_gone {
             let running = self.keyspace.run_together(&calls);
             if let Some(results) = self.socket.transfer_during(running, writes).await {
@@ -468,11 +444,11 @@ impl Connection {
         if self.socket.is_gone && !command.has_effect() {
             return;
         }
-        if self.has_seen_outage && (command.writes || command.name == "exec") {
+        if self.outage.refuses_writes() && (command.writes || command.name == "exec") {
             if command.name == "exec" {
                 self.session.transaction = Transaction::default();
             }
-            return self.refuse_after_outage();
+            return self.say(&outage::refusal());
         }
         if let Some(reply) = self.execute(command, request).await {
             match command.run {
@@ -559,12 +535,7 @@ impl Connection {
     }
 
     fn say(&mut self, reply: &Reply) {
-        if let Some(outage) = outage_of(reply) {
-            self.has_seen_outage = true;
-            if outage == ErrorKind::QuorumUnavailable {
-                self.keyspace.quorum_failures.fetch_add(1, Ordering::AcqRel);
-            }
-        }
+        self.outage.note_reply(reply);
         if !self.socket.is_gone {
             let was_full = self.socket.output.is_full();
             self.socket.output.push(reply, self.session.version);
@@ -573,11 +544,6 @@ impl Connection {
                 self.renew_read_rate();
             }
         }
-    }
-
-    fn refuse_after_outage(&mut self) {
-        let text = "the write was not run, because it has waited behind a command that the cluster did not answer";
-        self.say(&Error::new(ErrorKind::Timeout, text).into());
     }
 
     fn end_with(&mut self, reply: &Reply) {
@@ -747,8 +713,7 @@ impl Connection {
             self.deadlines.room = None;
             return Ok(());
         }
-        let failures = self.quorum_failures();
-        self.failures_before_wait.get_or_insert(failures);
+        self.outage.note_wait_for_memory();
         let start = || self.env.deadline(self.session.shared.room_wait_max);
         if self.deadlines.room.get_or_insert_with(start).passed() {
             self.say(&Reply::from(self.keyspace.quota.refuse()));

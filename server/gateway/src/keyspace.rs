@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use futures_util::future::select_ok;
 use ringkeep::{Bucket, Error, ErrorKind, Kind, Result, Settings, Store};
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
@@ -18,12 +19,11 @@ use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_store::Replied;
 
 use super::cursors::Cursors;
+use super::outage::is_outage;
 use super::reply::Reply;
 
 /// The bucket in which the ports share their scripts.
 const BUCKET_SCRIPTS: &str = "redis-scripts";
-/// The errors of a command that the cluster did not answer.
-pub(super) const OUTAGES: [ErrorKind; 2] = [ErrorKind::Timeout, ErrorKind::QuorumUnavailable];
 
 /// The properties of a bucket that decide how its commands run.
 #[derive(Clone, Copy, Debug)]
@@ -45,8 +45,8 @@ pub struct Keyspace {
     pub(super) principal: u64,
     /// Cursors of running scans.
     pub(super) cursors: Arc<Cursors>,
-    /// The commands of all connections that have failed for lack of a majority.
-    pub(super) quorum_failures: Arc<AtomicU64>,
+    /// The commands of all connections that the cluster did not answer.
+    pub(super) unanswered: Arc<AtomicU64>,
     /// For a call in a pipeline. It is canceled once the client has the earlier replies.
     behind: Option<CancellationToken>,
 }
@@ -70,7 +70,7 @@ impl Keyspace {
             quota,
             principal: 0,
             cursors: Arc::new(Cursors::new(first)),
-            quorum_failures: Arc::default(),
+            unanswered: Arc::default(),
             behind: None,
         }
     }
@@ -298,8 +298,11 @@ impl Keyspace {
 
     /// Fails if this node is cut off. It then cannot know that a bucket is missing.
     pub(super) async fn check_majority(&self) -> Result<()> {
-        match self.store.default_bucket().read("?").await {
-            Err(error) if OUTAGES.contains(&error.kind()) => Err(error),
+        // Several keys, because some partitions may lack their majority on any node.
+        let bucket = self.store.default_bucket();
+        let reads = (0..8).map(|number| bucket.read(format!("?{number}")).into_future());
+        match select_ok(reads).await {
+            Err(error) if is_outage(&error) => Err(error),
             _ => Ok(()),
         }
     }

@@ -24,6 +24,7 @@ mod gateway;
 mod help;
 mod keys;
 pub mod keyspace;
+mod outage;
 pub mod reply;
 pub mod request;
 mod scan;
