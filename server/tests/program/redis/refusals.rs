@@ -194,20 +194,25 @@ async fn an_error_after_some_keys_were_changed_says_so() {
     let mut talk = Talk::to(&gateway).await;
     let long = "k".repeat(5_000);
     let refused = "-ERR the key has 5000 bytes, more than 4096";
-    talk.ask(&format!("MSET {long} 1\r\n"), &format!("{refused}\r\n"))
+    // An invalid key is found before anything is written.
+    for write in [
+        format!("MSET {long} 1"),
+        format!("MSET a 1 {long} 1"),
+        format!("DEL a {long}"),
+    ] {
+        talk.send(&format!("{write}\r\nGET a\r\n")).await;
+        assert_eq!(talk.lines(2).await, [refused, "$-1"]);
+    }
+    // Only the leader refuses the mark of a collection.
+    let marked = r#""\xFFringkeep\x00\x9C\x4E\xD1\x27\xB8value""#;
+    talk.send(&format!("MSET a 1 b {marked}\r\nEXISTS a\r\n"))
         .await;
-    talk.ask(
-        &format!("MSET a 1 {long} 1\r\n"),
-        &format!("{refused} (it may have been applied)\r\n"),
-    )
-    .await;
-    talk.ask(&format!("DEL b {long}\r\n"), &format!("{refused}\r\n"))
-        .await;
-    talk.ask(
-        &format!("DEL a {long}\r\n"),
-        &format!("{refused} (it may have been applied)\r\n"),
-    )
-    .await;
+    let lines = talk.lines(2).await;
+    assert!(
+        lines[0].ends_with("(it may have been applied)"),
+        "{lines:?}"
+    );
+    assert_eq!(lines[1], ":1");
 }
 
 #[tokio::test]
