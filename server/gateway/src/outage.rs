@@ -25,7 +25,7 @@ pub(super) fn refusal() -> Reply {
     Error::new(ErrorKind::Timeout, text).into()
 }
 
-/// What one connection knows of outages.
+/// One connection's knowledge of outages.
 pub(super) struct Outage {
     env: Env,
     /// The unanswered commands of all connections.

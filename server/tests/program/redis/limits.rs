@@ -469,6 +469,7 @@ async fn the_reads_of_a_colocated_pipeline_never_go_back_in_time() {
         }
     };
     tokio::select! {
+        biased;
         () = writing => unreachable!("the writer outlasts the reader"),
         () = reading => {}
     }
