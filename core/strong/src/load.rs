@@ -224,7 +224,10 @@ impl ShardLoad<'_> {
                 Err(error) => failure = Some(error),
             }
         }
-        failure.filter(|_| !self.has_majority()).map_or(Ok(()), Err)
+        match failure {
+            Some(error) if !self.has_majority() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Sends a follower the part of the page that it lacks. Returns its progress, or `None` after the last page.

@@ -315,9 +315,9 @@ fn log_restored(head: &Head) {
 
 /// How the keys of a shard reach its owners.
 enum Way<'a> {
-    /// As writes to their logs.
+    /// The owners write the keys to their logs.
     Log,
-    /// As tables. The owners record the progress, and the head only the end, with this last key.
+    /// The owners write tables, and record the progress. The head gets this last key once the shard is complete.
     Tables(Box<ShardLoad<'a>>, Bytes),
 }
 
