@@ -197,6 +197,13 @@ impl Control for NodeCore {
         })
     }
 
+    fn verify(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let _guard = self.gate.enter()?;
+            self.topology.verify(deadline).await
+        })
+    }
+
     fn status(self: Arc<Self>, _deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
         Box::pin(async move {
             let _guard = self.gate.enter_to_observe()?;

@@ -88,6 +88,8 @@ pub trait Control: Send + Sync {
     ) -> BoxFuture<'static, Result<()>>;
     /// Fetches the newest topology from peers. Resolves quickly if none answers.
     fn refresh(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>>;
+    /// Fetches a newer topology, or waits until a majority of the voters has shown that there is none.
+    fn verify(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>>;
     /// Returns the state of the cluster.
     fn status(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<Status>>;
     /// Asks all replicas of a key for its state.

@@ -215,8 +215,7 @@ impl Bucket {
         })
     }
 
-    /// Like `resolve`, but waits for a topology if there is none, and fetches a newer one if the bucket is
-    /// unknown.
+    /// Like `resolve`, but waits for a topology if there is none, and asks the voters if the bucket is unknown.
     pub(crate) async fn resolve_or_wait(&self, deadline: Deadline) -> Result<Resolved> {
         let first = match self.resolve() {
             Ok(resolved) => return Ok(resolved),
@@ -224,11 +223,7 @@ impl Bucket {
         };
         match first.kind() {
             ErrorKind::InvalidArgument => return Err(first),
-            ErrorKind::NoSuchBucket => {
-                deadline
-                    .limit(self.store.driver.refresh(deadline))
-                    .await??;
-            }
+            ErrorKind::NoSuchBucket => Box::pin(self.search(deadline)).await?,
             _ => {
                 let ready = deadline.limit(self.store.driver.ready()).await;
                 let ready = ready
@@ -240,6 +235,32 @@ impl Bucket {
             }
         }
         self.resolve()
+    }
+
+    /// Returns once the topology has this bucket, or the voters have no newer one.
+    async fn search(&self, deadline: Deadline) -> Result<()> {
+        let driver = &self.store.driver;
+        let silent = |_| {
+            Error::new(
+                ErrorKind::QuorumUnavailable,
+                format!(
+                    "most voters have not said whether bucket {:?} exists: check the members with `ringkeep status`",
+                    self.name.text
+                ),
+            )
+        };
+        let mut verified = None;
+        while let Some(topology) = driver.topology()
+            && topology.bucket_named(&self.name.text).is_none()
+            && verified != Some(topology.epoch)
+        {
+            deadline
+                .limit(driver.verify(deadline))
+                .await
+                .map_err(silent)??;
+            verified = Some(topology.epoch);
+        }
+        Ok(())
     }
 
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Result<Deadline> {

@@ -320,6 +320,13 @@ impl Driver {
         })
     }
 
+    /// See [`Control::verify`].
+    pub(crate) fn verify(&self, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+        self.control(Effect::Idempotent, deadline, move |control| {
+            control.verify(deadline)
+        })
+    }
+
     /// See [`Control::status`].
     #[must_use]
     pub fn status(&self, deadline: Deadline) -> BoxFuture<'static, Result<Status>> {

@@ -103,6 +103,7 @@ kinds! {
     38 => AskWatermark(AskWatermark),
     39 => Watermark(Watermark),
     40 => PowerFailures(PowerFailures),
+    41 => VerifyTopology(FetchTopology),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

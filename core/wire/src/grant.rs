@@ -242,6 +242,7 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
             _,
             Some(
                 Kind::FetchTopology(_)
+                | Kind::VerifyTopology(_)
                 | Kind::Status(_)
                 | Kind::Explain(_)
                 | Kind::FetchEvents(_)

@@ -5,7 +5,6 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use futures_util::future::select_ok;
 use ringkeep::{Bucket, Error, ErrorKind, Kind, Result, Settings, Store};
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
@@ -19,7 +18,7 @@ use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_store::Replied;
 
 use super::cursors::Cursors;
-use super::outage::is_outage;
+
 use super::reply::Reply;
 
 /// The bucket in which the ports share their scripts.
@@ -290,21 +289,8 @@ impl Keyspace {
         {
             return Err(error);
         }
-        if self.known_rules().is_none() {
-            self.check_majority().await?;
-        }
-        Ok(self.known_rules())
-    }
 
-    /// Fails if this node is cut off. It then cannot know that a bucket is missing.
-    pub(super) async fn check_majority(&self) -> Result<()> {
-        // Several keys, because some partitions may lack their majority on any node.
-        let bucket = self.store.default_bucket();
-        let reads = (0..8).map(|number| bucket.read(format!("?{number}")).into_future());
-        match select_ok(reads).await {
-            Err(error) if is_outage(&error) => Err(error),
-            _ => Ok(()),
-        }
+        Ok(self.known_rules())
     }
 
     /// Like `known_rules`, but waits until this node knows the bucket. Creates it if it is one of the port's own.

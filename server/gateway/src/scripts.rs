@@ -2,13 +2,12 @@
 //! leader needs to know nothing. `SCRIPT LOAD` also stores a script in a bucket, where the other ports find it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep::{Error, ErrorKind};
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
-use ringkeep_base::env::Deadline;
+
 use ringkeep_base::quota::Expected;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::Call;
@@ -28,8 +27,6 @@ use super::session::Session;
 pub(super) const BYTES_MAX: usize = 16 << 20;
 /// The length of a script's hash.
 const HASH_BYTES: usize = 40;
-/// A search for the bucket of scripts that takes this long has waited for silent members.
-const SLOW_SEARCH: Duration = Duration::from_millis(250);
 
 /// The scripts that a port knows.
 #[derive(Default, Debug)]
@@ -40,9 +37,6 @@ struct Known {
     by_hash: BTreeMap<Vec<u8>, Bytes>,
     order: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// After a slow search in vain, the next one waits until then. Otherwise a pipeline of unknown hashes would delay
-    /// its writes without a limit, and without an error that shows the outage.
-    next_search: Option<Deadline>,
 }
 
 impl Scripts {
@@ -88,11 +82,7 @@ impl Scripts {
     async fn fetch(&self, keyspace: &Keyspace, hash: &[u8]) -> Result<bool, Error> {
         if hash.len() == HASH_BYTES && self.get(hash).is_none() {
             let scripts = keyspace.scripts();
-            let is_paused = self.0.lock().next_search.is_some_and(|next| !next.passed());
-            if is_paused && scripts.known_rules().is_none() {
-                return Ok(false);
-            }
-            let slow = keyspace.env().deadline(SLOW_SEARCH);
+
             let get = |limited: Keyspace| limited.get(hash.to_ascii_lowercase()).into_future();
             match scripts.in_room(Expected::Replies(1), get).await {
                 // This computes the hash again, so a writer of the bucket cannot replace a script.
@@ -100,11 +90,7 @@ impl Scripts {
                     let _unknown_if_invalid = self.load(&source);
                 }
                 Err(error) if error.kind() != ErrorKind::NoSuchBucket => return Err(error),
-                Err(_) if slow.passed() => {
-                    keyspace.check_majority().await?;
-                    let next = keyspace.env().deadline(keyspace.settings().timeout());
-                    self.0.lock().next_search = Some(next);
-                }
+
                 _ => {}
             }
         }

@@ -9,7 +9,7 @@ use super::tasks::{Body, Progress, body};
 use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{BucketId, Epoch};
+use ringkeep_base::ids::BucketId;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{AdminOperation, TopologySource, no_cluster};
 use ringkeep_ring::BucketSettings;
@@ -18,25 +18,27 @@ use ringkeep_ring::BucketSettings;
 const BACKOFF: Backoff = Backoff::from_ms(10, 250);
 
 impl Administration {
-    /// Finds a bucket by name. Asks other members before it reports that there is none.
+    /// Finds a bucket by name. Asks the voters before it reports that there is none.
     ///
     /// # Errors
-    /// `NoSuchBucket`. `QuorumUnavailable` before this node belongs to a cluster.
+    /// `NoSuchBucket`. `QuorumUnavailable` without a cluster, or without most voters.
     pub(super) async fn bucket_by_name(
         &self,
         name: &str,
         deadline: Deadline,
     ) -> Result<BucketSettings> {
-        let find = || -> Result<Option<BucketSettings>> {
+        let mut verified = None;
+        loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
-            Ok(topology.bucket_named(name).cloned())
-        };
-        if let Some(settings) = find()? {
-            return Ok(settings);
+            if let Some(settings) = topology.bucket_named(name) {
+                return Ok(settings.clone());
+            }
+            if verified == Some(topology.epoch) {
+                return Err(no_bucket_named(name));
+            }
+            self.topology.verify(deadline).await?;
+            verified = Some(topology.epoch);
         }
-        // If no other member answers, this node's topology decides.
-        let _refreshed = self.topology.refresh(Epoch::default(), deadline).await;
-        find()?.ok_or_else(|| no_bucket_named(name))
     }
 
     /// Drops a bucket by agreement, before this returns. The returned task waits until every member has

@@ -118,8 +118,14 @@ impl Administration {
     }
 
     async fn create_bucket(&self, wanted: BucketSettings, deadline: Deadline) -> Result<()> {
+        let before = self.topology.current().ok_or_else(no_cluster)?;
         let change = TopologyChange::CreateBucket(wanted.clone());
         let topology = self.agreement.propose(&change, deadline).await?;
+        // An application that repeats the creation at each start must not depend on the voters.
+        if before.bucket_named(&wanted.name).is_none() {
+            let verified = self.topology.verify(deadline).await;
+            verified.map_err(|error| error.maybe_applied_if(true))?;
+        }
         let bucket = topology.bucket_named(&wanted.name);
         if bucket.is_some_and(|bucket| !bucket.same_as(&wanted)) {
             notice::warn(&format!(

@@ -72,6 +72,7 @@ impl NodeCore {
             Kind::Prepare(_) | Kind::Accept(_) => self.paxos.answer(kind).await,
             Kind::Learn(learn) => self.agreement.answer_learn(learn, from_member).await,
             Kind::FetchTopology(fetch) => self.topology.answer_fetch(&fetch),
+            Kind::VerifyTopology(fetch) => self.topology.answer_verify(&fetch).await,
             Kind::Join(join) => self.answer_join(join, peer).await,
             Kind::Gossip(gossip) => self.gossip.answer(gossip, hello),
             Kind::GossipDelta(delta) => self.gossip.answer_delta(delta),

@@ -61,7 +61,7 @@ pub(crate) struct NodeTopology {
     rejections: Arc<Rejections>,
     clock: Arc<NodeClock>,
     pub(super) timeout: Duration,
-    peer_timeout: Duration,
+    pub(super) peer_timeout: Duration,
     activate: OnceLock<Activate>,
     current: Arc<Watched<Option<Arc<Topology>>>>,
     pub(super) unstored: Unstored,

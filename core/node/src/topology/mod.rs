@@ -23,6 +23,7 @@ mod routing;
 mod seeds;
 mod standing;
 mod upgrade;
+mod verification;
 
 pub(crate) use agreement::Agreement;
 pub(crate) use current::{Activate, NodeTopology};

@@ -401,3 +401,27 @@ async fn a_retry_in_a_bucket_that_is_gone_may_still_have_been_applied() {
     );
     cluster.close().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_majority_of_the_voters_denies_a_bucket() {
+    let cluster = with_carts(3, None).await;
+    let node = cluster.node(0).unwrap();
+    let client = cluster.client().await.unwrap();
+    cluster.kill(2).await.unwrap();
+    for store in [node.store(), client.store()] {
+        assert_eq!(
+            kind(store.bucket("unknown").get("key").await),
+            ErrorKind::NoSuchBucket
+        );
+    }
+    cluster.kill(1).await.unwrap();
+    for store in [node.store(), client.store()] {
+        let get = store
+            .bucket("unknown")
+            .get("key")
+            .timeout(Duration::from_secs(1));
+        assert_eq!(kind(get.await), ErrorKind::QuorumUnavailable);
+        store.create_bucket(carts()).await.unwrap();
+    }
+    cluster.close().await.unwrap();
+}

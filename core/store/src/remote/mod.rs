@@ -519,6 +519,13 @@ impl Control for ClientCore {
         })
     }
 
+    fn verify(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            self.open()?;
+            self.source.verify(deadline).await
+        })
+    }
+
     fn status(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
         Box::pin(async move {
             self.open()?;

@@ -433,13 +433,26 @@ impl FetchedTopology {
         }
     }
 
-    /// Asks for a newer topology once.
-    pub(super) async fn fetch(&self, deadline: Deadline) -> Result<()> {
+    fn fetch_request(&self) -> FetchTopology {
         let ours = self.current();
-        let fetch = Kind::FetchTopology(FetchTopology {
+        FetchTopology {
             cluster: ours.as_ref().map(|topology| topology.cluster),
             have: ours.map(|topology| topology.epoch).unwrap_or_default(),
-        });
+        }
+    }
+
+    /// Fetches a newer topology. A member that has none asks the voters first.
+    pub(super) async fn verify(&self, deadline: Deadline) -> Result<()> {
+        let verify = Kind::VerifyTopology(self.fetch_request());
+        match self.ask(&verify, deadline).await? {
+            Kind::TopologyReply(reply) => self.take(reply),
+            _ => Err(control::unexpected_reply("a request for the topology")),
+        }
+    }
+
+    /// Asks for a newer topology once.
+    pub(super) async fn fetch(&self, deadline: Deadline) -> Result<()> {
+        let fetch = Kind::FetchTopology(self.fetch_request());
         let answer = self.ask(&fetch, deadline).await;
         if answer.is_ok() {
             self.prefers_seeds.store(false, Ordering::Relaxed);

@@ -296,7 +296,8 @@ fn topologies() -> Samples {
     };
     vec![
         ("learn", Kind::Learn(learn)),
-        ("fetch_topology", Kind::FetchTopology(fetch)),
+        ("fetch_topology", Kind::FetchTopology(fetch.clone())),
+        ("verify_topology", Kind::VerifyTopology(fetch)),
         ("topology_reply", Kind::TopologyReply(reply)),
         ("join", Kind::Join(join)),
         ("join_reply", Kind::JoinReply(joined)),
