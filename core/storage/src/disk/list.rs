@@ -11,9 +11,10 @@ use crate::engine::Lsn;
 use crate::unreadable::read_damaged;
 use ringkeep_base::error::{Error, Result};
 
-/// Names the current list: its number, its checksum, and the checksum type.
+/// The file with the list.
 const CURRENT: &str = "current";
-pub(super) const CURRENT_BYTES: usize = 8 + 16 + 1;
+/// Before the list come its number, its checksum, and the checksum type.
+const HEADER_BYTES: usize = 8 + 16 + 1;
 /// Section of the list that contains the tables.
 const TABLES: &[u8] = b"tables";
 /// Section with the last flushed batch and the next table number, then the garbage of each table and whether it is
@@ -119,7 +120,7 @@ impl List {
         }
     }
 
-    /// Writes the list under its number, which must be new, and makes it current. Durable on return.
+    /// Makes this list the current one. Durable on return.
     ///
     /// # Errors
     /// `Io`, `StorageFull`; the previous list stays current.
@@ -146,7 +147,7 @@ impl List {
             .into_inner()
             .map_err(|error| fault(std::io::Error::other(error)))?
             .into_inner();
-        let mut raw = Vec::with_capacity(CURRENT_BYTES + content.len());
+        let mut raw = Vec::with_capacity(HEADER_BYTES + content.len());
         raw.extend_from_slice(&self.number.to_le_bytes());
         raw.extend_from_slice(&xxh3_128(&content).to_le_bytes());
         // The checksum type: xxh3.
@@ -156,50 +157,27 @@ impl List {
     }
 }
 
-/// Reads the file `current`, followed by the content of the list that it names.
-///
-/// # Errors
-/// `Corruption` if `current` is malformed or its list is missing, `Io`.
+/// Reads the file with the list, if it exists.
 pub(super) fn read_raw(folder: &Path) -> Result<Option<Vec<u8>>> {
     let path = folder.join(CURRENT);
-    let mut raw = match read_damaged(&path) {
-        Ok(current) => current,
-        Err(error) if error.kind() == IoErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(Error::io(path.display(), error)),
-    };
-    let number = match raw.first_chunk::<8>() {
-        Some(bytes) if raw.len() == CURRENT_BYTES => u64::from_le_bytes(*bytes),
-        _ => return Err(Error::corrupt(format!("{} is damaged", path.display()))),
-    };
-    let list = folder.join(format!("v{number}"));
-    let content = read_damaged(&list).map_err(|error| match error.kind() {
-        IoErrorKind::NotFound => {
-            Error::corrupt(format!("the list of tables {} is missing", list.display()))
-        }
-        _ => Error::io(list.display(), error),
-    })?;
-    raw.extend_from_slice(&content);
-    Ok(Some(raw))
+    match read_damaged(&path) {
+        Ok(raw) => Ok(Some(raw)),
+        Err(error) if error.kind() == IoErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::io(path.display(), error)),
+    }
 }
 
 /// Verifies a raw list. Returns its number and content, or `None` if it is damaged.
 pub(super) fn check(raw: &[u8]) -> Option<(u64, &[u8])> {
-    let (current, content) = raw.split_at_checked(CURRENT_BYTES)?;
+    let (current, content) = raw.split_at_checked(HEADER_BYTES)?;
     let number = u64::from_le_bytes(*current.first_chunk()?);
     let checksum = u128::from_le_bytes(*current.get(8..)?.first_chunk()?);
     (current.last() == Some(&0) && xxh3_128(content) == checksum).then_some((number, content))
 }
 
-/// Writes a raw list, then `current`. Durable on return.
+/// Replaces the list atomically. Durable on return.
 pub(super) fn write_raw(folder: &Path, raw: &[u8]) -> Result<()> {
-    let damaged = || Error::corrupt("a list of tables that is not whole is not written");
-    let (number, content) = check(raw).ok_or_else(damaged)?;
-    write_whole(folder, &format!("v{number}"), content)?;
-    write_whole(
-        folder,
-        CURRENT,
-        raw.get(..CURRENT_BYTES).ok_or_else(damaged)?,
-    )
+    write_whole(folder, CURRENT, raw)
 }
 
 fn decode(bytes: &[u8]) -> Option<Vec<Vec<Vec<Listed>>>> {

@@ -9,9 +9,9 @@ use std::path::Path;
 use super::directory::write_whole;
 use super::list;
 use crate::unreadable::read_damaged;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Error, Result};
 
-/// Second copy of the table list: the content of `current`, then that of the list.
+/// Second copy of the table list.
 const SPARE: &str = "spare";
 /// Subfolder with the table files.
 pub(super) const FILES: &str = "tables";
@@ -24,23 +24,17 @@ pub(super) fn check(folder: &Path) -> Result<()> {
     let files = folder.join(FILES);
     let tables = table_files(&files)?;
     clear_drafts(folder)?;
-    let found = list::read_raw(folder);
+    let found = list::read_raw(folder)?;
     let why = match &found {
-        Ok(Some(raw)) if list::check(raw).is_some() => return Ok(()),
-        Ok(Some(_)) => "the list of tables is damaged".to_owned(),
-        Ok(None) => "the list of tables is missing".to_owned(),
-        Err(error) if error.kind() == ErrorKind::Corruption => error.message().to_owned(),
-        Err(error) => return Err(error.clone()),
+        Some(raw) if list::check(raw).is_some() => return Ok(()),
+        Some(_) => "the list of tables is damaged",
+        None => "the list of tables is missing",
     };
     let spare = folder.join(SPARE);
     match read_damaged(&spare) {
         Ok(raw) if list::check(&raw).is_some() => list::write_raw(folder, &raw),
         // A new engine. If there were tables, it would start empty and delete them.
-        Err(error)
-            if error.kind() == IoErrorKind::NotFound
-                && tables == 0
-                && matches!(found, Ok(None)) =>
-        {
+        Err(error) if error.kind() == IoErrorKind::NotFound && tables == 0 && found.is_none() => {
             Ok(())
         }
         Err(error) if error.kind() != IoErrorKind::NotFound => {
@@ -69,27 +63,14 @@ pub(super) fn keep_spare(folder: &Path) {
     }
 }
 
-/// Removes all lists but the one with this number.
-pub(super) fn remove_old_lists(folder: &Path, number: u64) {
-    remove_files(folder, |name| {
-        name.strip_prefix('v')
-            .is_some_and(|rest| rest.parse().is_ok_and(|found: u64| found != number))
-    });
-}
-
 /// Removes the table files that an earlier run did not finish, or did not delete.
 pub(super) fn remove_unlisted(folder: &Path, listed: &BTreeSet<u64>) {
-    remove_files(&folder.join(FILES), |name| {
-        name.parse().is_ok_and(|id| !listed.contains(&id))
-    });
-}
-
-fn remove_files(folder: &Path, is_obsolete: impl Fn(&str) -> bool) {
-    let Ok(entries) = fs::read_dir(folder) else {
+    let is_unlisted = |id| !listed.contains(&id);
+    let Ok(entries) = fs::read_dir(folder.join(FILES)) else {
         return;
     };
     for entry in entries.flatten() {
-        if entry.file_name().to_str().is_some_and(&is_obsolete) {
+        if number_of(&entry).is_some_and(is_unlisted) {
             // The next start tries again.
             let _stays = fs::remove_file(entry.path());
         }

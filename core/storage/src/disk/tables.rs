@@ -67,7 +67,6 @@ impl Tables {
             opened => (opened?, Vec::new()),
         };
         manifest::keep_spare(&folder);
-        manifest::remove_old_lists(&folder, view.number);
         manifest::remove_unlisted(&folder, &view.iter().map(|table| table.id()).collect());
         let listing = Mutex::new(view.number);
         let view = RwLock::new(Arc::new(view));
@@ -121,7 +120,6 @@ impl Tables {
         let next_number = self.files.next.load(Ordering::Acquire);
         new.list(next_number).write(&self.folder)?;
         manifest::keep_spare(&self.folder);
-        manifest::remove_old_lists(&self.folder, new.number);
         let kept: BTreeSet<u64> = new.iter().map(|table| table.id()).collect();
         for table in old.iter() {
             if !kept.contains(&table.id()) {
