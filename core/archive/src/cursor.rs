@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ringkeep_base::buffer;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
@@ -151,7 +152,7 @@ impl Cursor {
         let frames = self.download.read(self.segment, range).await?;
         let cipher = self.cipher();
         let mut rest = frames.as_ref();
-        let mut value = Vec::with_capacity(frames.len());
+        let mut value = buffer::with_capacity(frames.len());
         while !rest.is_empty() {
             let offset = self.offset - rest.len() as u64;
             let sealed =
@@ -224,7 +225,7 @@ impl Download {
             if joined.is_empty() && range.is_empty() {
                 return Ok(part);
             }
-            joined.extend_from_slice(&part);
+            buffer::extend(&mut joined, &part);
         }
         Ok(joined.into())
     }

@@ -15,6 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use ring::digest::{SHA256, digest};
+use ringkeep_base::buffer;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::envelope::HEAD;
 use crate::probe::scratch_name;
@@ -116,7 +118,7 @@ impl Objects for Directory {
             };
             let end = range.end.min(file.metadata()?.len());
             let length = end.saturating_sub(range.start);
-            let mut content = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
+            let mut content = buffer::with_capacity(usize::try_from(length).unwrap_or(0));
             file.seek(SeekFrom::Start(range.start))?;
             file.take(length).read_to_end(&mut content)?;
             Ok(Some(content.into()))
@@ -279,7 +281,7 @@ fn create_directories(path: &Path) -> io::Result<()> {
 
 fn version_of(content: &[u8]) -> ObjectVersion {
     ObjectVersion {
-        e_tag: Some(hex::encode(digest(&SHA256, content).as_ref())),
+        e_tag: Some(hex::encode(&xxh3_128(content).to_le_bytes())),
         version: None,
     }
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ringkeep_base::buffer;
 
 use crate::Archive;
 use crate::segment::SegmentId;
@@ -73,7 +74,9 @@ impl Spool {
             let mut bytes = Vec::new();
             for place in places {
                 let start = bytes.len();
-                bytes.resize(start + usize::try_from(place.end - place.start).ok()?, 0);
+                let length = usize::try_from(place.end - place.start).ok()?;
+                buffer::reserve(&mut bytes, length);
+                bytes.resize(start + length, 0);
                 files::read_exact_at(&spool.file, bytes.get_mut(start..)?, place.start).ok()?;
             }
             Some(Bytes::from(bytes))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ringkeep_base::buffer;
 use tokio::task::yield_now;
 
 use crate::ledger::ArchiveClock;
@@ -354,11 +355,11 @@ impl Output {
                 frames: Vec::new(),
             }
         });
-        if open.frames.len() > self.segment_bytes / 4 {
+        if open.frames.len() > FRAME_BYTES.min(self.segment_bytes / 4) {
             // A buffer that doubles could take twice the size of a segment.
             let full = self.segment_bytes + FRAME_BYTES_MAX;
             let missing = full.saturating_sub(open.frames.len());
-            open.frames.reserve_exact(missing);
+            buffer::reserve(&mut open.frames, missing);
         }
         seal_frame(&open.cipher, compressed, &mut open.frames)
     }

@@ -12,6 +12,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
     HttpResponseBody, HttpService, SpawnedReqwestConnector,
 };
+use ringkeep_base::buffer;
 
 use super::failure::{Answer, Cause, Failure};
 use crate::requests::ARRIVED_BYTES;
@@ -163,7 +164,7 @@ async fn read(
     received: Option<&AtomicU64>,
 ) -> Result<Bytes, Cause> {
     let mut chunks = body.bytes_stream();
-    let mut bytes = Vec::with_capacity(expected_bytes.min(RESERVED_BYTES_MAX));
+    let mut bytes = buffer::with_capacity(expected_bytes.min(RESERVED_BYTES_MAX));
     while bytes.len() <= bytes_max
         && let Some(chunk) = chunks.try_next().await.map_err(Cause::Transport)?
     {
