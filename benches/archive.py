@@ -74,12 +74,12 @@ class Member:
         with urllib.request.urlopen(f"http://{self.admin}{path}", timeout=60) as answer:
             return answer.read().decode()
 
-    def wait_for(self, path):
+    def wait_for(self, path, pause=0.05):
         deadline = time.monotonic() + TIMEOUT
         while self.process.poll() is None and time.monotonic() < deadline:
             with contextlib.suppress(OSError):
                 return self.get(path)
-            time.sleep(0.05)
+            time.sleep(pause)
         raise SystemExit(f"a member does not answer {path}:\n{self.log.read_text()[-3000:]}")
 
     def observe(self):

@@ -84,6 +84,7 @@ class Run:
         newest = self.cluster.members[-1].process.pid
         written = int(re.search(r"^wchar: (\d+)", Path(f"/proc/{newest}/io").read_text(), re.M)[1])
         text += f"; the newest member has written {written / 1e6:.0f} MB; peak memory {self.peak_bytes() >> 20} MiB"
+        text += f"; {self.cluster.total('archive_uploaded_bytes') / 1e6:.0f} MB uploaded so far"
         if self.client.is_alive():
             results = [result for result in self.take_results() if result[1] >= began]
             seconds = [end - start for _, start, end in results if end] or [0]
@@ -122,7 +123,7 @@ def measure(cluster):
     for address in (archive.free_address(), seeds[2], seeds[1]):
         with run.step("join"):
             cluster.members.append(archive.Member(cluster, address, seeds))
-            cluster.members[-1].wait_for("/started")
+            cluster.members[-1].wait_for("/started", pause=1)
         with run.step("handover"):
             cluster.stop(1)
         late += "without having handed over" in cluster.former[-1].log.read_text()

@@ -95,7 +95,15 @@ impl Topology {
     /// Whether the nodes in `among` include a majority of a set of owners, in total and in each data centre.
     pub fn is_met(&self, set: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
         let enough = |nodes: &Nodes| self.has_majority(nodes, among);
-        enough(set) && self.by_data_centre(set).values().all(enough)
+        enough(set)
+            && (self.is_one_data_centre(set) || self.by_data_centre(set).values().all(enough))
+    }
+
+    /// The usual case, which needs no map. The planner asks about every moving partition many times a second.
+    fn is_one_data_centre<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeNumber>) -> bool {
+        let mut centres = nodes.into_iter().map(|node| self.data_centre_of(*node));
+        let first = centres.next();
+        centres.all(|centre| Some(centre) == first)
     }
 
     /// Whether the nodes in `among` include a majority of the owners. Removed owners cannot answer, so if
@@ -286,9 +294,13 @@ impl<'a> ReplicaSet<'a> {
 
     /// Whether a majority of `next` may lie outside a majority of `present`, in total or in one data centre.
     fn may_miss(&self, present: &Nodes, next: &Nodes) -> bool {
+        let apart = |before: usize, after: usize| majority(before) + majority(after) <= before;
+        if self.topology.is_one_data_centre(present.iter().chain(next)) {
+            return apart(present.len(), next.len());
+        }
         let before = self.topology.by_data_centre(present);
         let after = self.topology.by_data_centre(next);
-        let apart = |before: usize, after: usize| majority(before) + majority(after) <= before;
+
         let in_one = |(name, nodes): (&&str, &Nodes)| {
             before
                 .get(name)
