@@ -151,6 +151,10 @@ impl Driver {
                     Err(error) if effect == Effect::Idempotent || !error.maybe_applied() => error,
                     result => return result.map_err(|error| succession.final_error(error)),
                 };
+                if error.kind() == ErrorKind::NoSuchBucket {
+                    // Its name may stand for a new bucket by now.
+                    let _best_effort = succession.backend().control().verify(deadline).await;
+                }
                 succession.await_successor(nonce, error, deadline).await?;
             }
         })

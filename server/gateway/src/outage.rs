@@ -19,6 +19,18 @@ pub(super) fn is_outage(error: &Error) -> bool {
     KINDS.contains(&error.kind())
 }
 
+/// The reply of `EXEC` has the errors of its commands.
+fn reports_outage(reply: &Reply) -> bool {
+    match reply {
+        Reply::Error(text) => {
+            let code = text.split(' ').next();
+            KINDS.iter().any(|kind| code == Some(kind.code())) && *reply != refusal()
+        }
+        Reply::Array(replies) => replies.iter().any(reports_outage),
+        _ => false,
+    }
+}
+
 /// The reply to a later write.
 pub(super) fn refusal() -> Reply {
     let text = "the write was not run, because it has waited behind a command that the cluster did not answer";
@@ -55,12 +67,7 @@ impl Outage {
     }
 
     pub(super) fn note_reply(&mut self, reply: &Reply) {
-        if let Reply::Error(text) = reply
-            && KINDS
-                .iter()
-                .any(|kind| text.split(' ').next() == Some(kind.code()))
-            && *reply != refusal()
-        {
+        if reports_outage(reply) {
             self.failures.fetch_add(1, Ordering::AcqRel);
             self.begin();
         }
@@ -83,5 +90,20 @@ impl Outage {
     pub(super) fn note_drained(&mut self, is_within_command: bool) {
         self.reset
             .take_if(|reset| !is_within_command || reset.passed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unanswered_command_of_a_transaction_is_an_outage() {
+        let in_transaction = |reply| reports_outage(&Reply::Array(vec![Reply::Ok, reply]));
+        assert!(in_transaction(
+            Error::new(ErrorKind::QuorumUnavailable, "silent").into()
+        ));
+        assert!(!in_transaction(Reply::error("syntax error")));
+        assert!(!in_transaction(refusal()));
     }
 }

@@ -90,6 +90,8 @@ impl Scripts {
                     let _unknown_if_invalid = self.load(&source);
                 }
                 Err(error) if error.kind() != ErrorKind::NoSuchBucket => return Err(error),
+                // The bucket was dropped and created again, so the new one may have the script.
+                Err(error) if scripts.known_rules().is_some() => return Err(error),
 
                 _ => {}
             }

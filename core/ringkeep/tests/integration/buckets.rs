@@ -425,3 +425,22 @@ async fn only_a_majority_of_the_voters_denies_a_bucket() {
     }
     cluster.close().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_error_tells_a_client_that_a_bucket_was_created_again() {
+    let cluster = with_carts(3, None).await;
+    let node = cluster.node(0).unwrap();
+    let settings = BucketSettings {
+        name: "orders".to_owned(),
+        ..BucketSettings::default()
+    };
+    node.create_bucket(settings.clone()).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    client.bucket("orders").put("key", "old").await.unwrap();
+    let task = node.drop_bucket("orders").await.unwrap();
+    task.wait(Some(TIMEOUT)).await.unwrap();
+    node.create_bucket(settings).await.unwrap();
+    let _may_mean_the_dropped_one = client.bucket("orders").get("key").await;
+    assert_eq!(client.bucket("orders").get("key").await.unwrap(), None);
+    cluster.close().await.unwrap();
+}
