@@ -3,7 +3,7 @@ volume.py PROGRAM MEGABYTES.
 
 A client sends 1,000 requests a second until the kill, half of them puts of new keys. Members get the default time for
 their handover. Fails if a write is lost beyond the lag, a handover fails, or a member exceeds its memory. The temporary
-directory needs about six times the data.
+directory needs about eight times the data.
 """
 
 import asyncio
