@@ -384,7 +384,21 @@ impl LocalReplicas {
     pub(crate) fn incomplete(&self) -> BTreeSet<PartitionId> {
         let mut incomplete = self.incomplete.lock();
         incomplete.retain(|id| !self.is_whole(*id).unwrap_or(false));
-        incomplete.iter().map(|id| id.partition).collect()
+        let mut lacking = incomplete.clone();
+        drop(incomplete);
+        lacking.retain(|id| !self.is_half_loaded(*id));
+        lacking.iter().map(|id| id.partition).collect()
+    }
+
+    /// Whether a replica waits for the rest of a cold start. It has acknowledged nothing, and any loader continues it.
+    fn is_half_loaded(&self, id: ShardId) -> bool {
+        let is_opening = self.deps.source.current().is_some_and(|now| now.opening);
+        is_opening
+            && self.shard(id).is_ok_and(|shard| {
+                let state = shard.state.lock();
+                state.hard_state.replica_state == ReplicaState::Whole
+                    && state.backlog.position() == Position::default()
+            })
     }
 
     /// Notes that a shard gets no leader without a waiver.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ringkeep::{Consistency, ReadOptions, Settings};
+use ringkeep_archive::Head;
 use ringkeep_base::PartitionId;
 use ringkeep_base::planted::Bug;
 use ringkeep_simulation::deployment::Deployment;
@@ -121,6 +122,28 @@ fn tables_are_loaded_despite_kills_pauses_and_power_failures() {
                     fail(app).await;
                 }
             }
+        });
+        assert!(is_loaded, "seed {seed}");
+    });
+}
+
+#[test]
+fn half_a_table_does_not_count_as_damage_when_its_loader_is_lost() {
+    on_all_threads(seeds(3, 50), |seed| {
+        let is_loaded = is_loaded_despite(seed, async |app| {
+            app.env.sleep(SECOND * 2).await;
+            let begun = app.head().await.restore.clone().unwrap();
+            let mut loader = app.running();
+            loader.retain(|replica| app.node(*replica).id() == begun.loader.id);
+            app.lose(&loader);
+            app.add_many(1).await;
+            let has_ended = |head: &Head| {
+                let floor = head.restore.as_ref().map(|restore| restore.floor);
+                assert!(floor <= Some(begun.floor), "the load has begun again");
+                floor.is_none()
+            };
+            app.await_head("another member ends the load", &has_ended)
+                .await;
         });
         assert!(is_loaded, "seed {seed}");
     });
