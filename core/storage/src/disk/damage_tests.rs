@@ -338,8 +338,8 @@ fn a_flipped_byte_in_a_table_loses_only_its_block() {
     damaged.extend(files(&tables.join("tables")));
     assert_eq!(
         damaged.len(),
-        4,
-        "current, list, their second copy, and the table: {damaged:?}"
+        3,
+        "the list, its second copy, and the table: {damaged:?}"
     );
     let mut losses = 0;
     for file in damaged {
