@@ -300,7 +300,6 @@ impl<'a> ReplicaSet<'a> {
         }
         let before = self.topology.by_data_centre(present);
         let after = self.topology.by_data_centre(next);
-
         let in_one = |(name, nodes): (&&str, &Nodes)| {
             before
                 .get(name)

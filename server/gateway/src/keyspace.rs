@@ -18,7 +18,6 @@ use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_store::Replied;
 
 use super::cursors::Cursors;
-
 use super::reply::Reply;
 
 /// The bucket in which the ports share their scripts.

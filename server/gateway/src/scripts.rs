@@ -7,7 +7,6 @@ use bytes::Bytes;
 use ringkeep::{Error, ErrorKind};
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
-
 use ringkeep_base::quota::Expected;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::Call;
@@ -82,7 +81,6 @@ impl Scripts {
     async fn fetch(&self, keyspace: &Keyspace, hash: &[u8]) -> Result<bool, Error> {
         if hash.len() == HASH_BYTES && self.get(hash).is_none() {
             let scripts = keyspace.scripts();
-
             let get = |limited: Keyspace| limited.get(hash.to_ascii_lowercase()).into_future();
             match scripts.in_room(Expected::Replies(1), get).await {
                 // This computes the hash again, so a writer of the bucket cannot replace a script.
@@ -92,7 +90,6 @@ impl Scripts {
                 Err(error) if error.kind() != ErrorKind::NoSuchBucket => return Err(error),
                 // The bucket was dropped and created again, so the new one may have the script.
                 Err(error) if scripts.known_rules().is_some() => return Err(error),
-
                 _ => {}
             }
         }
