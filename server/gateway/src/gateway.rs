@@ -390,7 +390,7 @@ impl Gateway {
             connections_per_address_max: settings.clients_per_address_max,
             ..Limits::default()
         });
-        let keyspace = Keyspace::new(node.store(), &shared.buckets, node.pool().of_stranger());
+        let keyspace = Keyspace::new(node, &shared.buckets);
         let gateway = Self {
             shared,
             env,

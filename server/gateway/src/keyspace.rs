@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use ringkeep::{Bucket, Error, ErrorKind, Kind, Result, Settings, Store};
+use ringkeep::{Bucket, Error, ErrorKind, Kind, Node, Result, Settings};
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::quota::{Expected, Quota};
@@ -34,7 +34,7 @@ pub(super) struct Rules {
 /// The bucket of a client's database.
 #[derive(Clone, Debug)]
 pub struct Keyspace {
-    store: Store,
+    node: Arc<Node>,
     bucket: Bucket,
     databases: Arc<[Bucket]>,
     /// The connection's quota.
@@ -52,7 +52,8 @@ pub struct Keyspace {
 impl Keyspace {
     /// Creates the keyspace of database 0. If there are several, they are the port's own buckets.
     #[must_use]
-    pub(super) fn new(store: &Store, buckets: &[String], quota: Arc<Quota>) -> Self {
+    pub(super) fn new(node: &Node, buckets: &[String]) -> Self {
+        let store = node.store();
         let databases: Arc<[_]> = buckets.iter().map(|name| store.bucket(name)).collect();
         let bucket = databases
             .first()
@@ -62,10 +63,10 @@ impl Keyspace {
         // so counting on never overflows.
         let first = bucket.env().random() >> 16;
         Self {
-            store: store.clone(),
+            node: Arc::new(node.clone()),
             bucket,
             databases,
-            quota,
+            quota: node.pool().of_stranger(),
             principal: 0,
             cursors: Arc::new(Cursors::new(first)),
             unanswered: Arc::default(),
@@ -84,7 +85,7 @@ impl Keyspace {
     /// The keyspace with the scripts of `SCRIPT LOAD`, by their hashes.
     pub(super) fn scripts(&self) -> Self {
         Self {
-            bucket: self.store.bucket(BUCKET_SCRIPTS),
+            bucket: self.node.store().bucket(BUCKET_SCRIPTS),
             ..self.clone()
         }
     }
@@ -106,7 +107,8 @@ impl Keyspace {
     /// The reply to expect from a scan.
     pub(super) fn pages(&self) -> Expected {
         let partitions = self
-            .store
+            .node
+            .store()
             .topology()
             .map_or(0, |topology| topology.partitions as usize);
         Expected::Pages { partitions }
@@ -259,19 +261,20 @@ impl Keyspace {
 
     /// Returns the settings of the store.
     pub(super) fn settings(&self) -> &Settings {
-        self.store.driver().settings()
+        self.node.store().driver().settings()
     }
 
-    /// The rules of the bucket, if this node knows it.
+    /// The rules of the bucket, if this node knows it. A strong one can have collections, so the cluster must also
+    /// have recorded its Redis port. Until then, a `put` would overwrite them.
     pub(super) fn known_rules(&self) -> Option<Rules> {
-        let topology = self.store.topology()?;
+        let topology = self.node.store().topology()?;
         let &BucketSettings {
             kind,
             ttl_ms,
             colocated,
             ..
         } = topology.bucket_named(self.name())?;
-        Some(Rules {
+        (topology.uses_redis || kind == Kind::Eventual).then_some(Rules {
             kind,
             ttl_ms,
             colocated,
@@ -288,7 +291,9 @@ impl Keyspace {
         {
             return Err(error);
         }
-
+        if self.known_rules().is_none() {
+            self.node.require_redis().await?;
+        }
         Ok(self.known_rules())
     }
 
@@ -308,7 +313,8 @@ impl Keyspace {
         let is_database = self.name() != BUCKET_SCRIPTS;
         if self.fetch_rules().await?.is_none() && (self.databases.len() > 1 || !is_database) {
             let n = self
-                .store
+                .node
+                .store()
                 .topology()
                 .and_then(|known| Some(known.bucket_named(BUCKET_DEFAULT)?.n.clone()));
             let plain = BucketSettings {
@@ -325,7 +331,7 @@ impl Keyspace {
                 ..plain
             };
             // Another node may create it at the same moment.
-            created = self.store.create_bucket(settings).await;
+            created = self.node.store().create_bucket(settings).await;
         }
         let missing = || {
             Error::new(
