@@ -149,7 +149,7 @@ impl NextEpoch {
         }
         let is_lost = |partition: &PartitionId| {
             next.sealed
-                && next.buckets.values().any(|bucket| {
+                && next.buckets_in(*partition).any(|bucket| {
                     let owners = next.replica_set(*partition, bucket).present();
                     // An earlier removal has either noted the loss, or has loaded the shard.
                     let is_affected = owners.iter().any(|owner| dead.contains(owner));

@@ -335,8 +335,7 @@ impl<'a> MovePlanner<'a> {
         };
         let loses_data = |partition: &PartitionId| {
             self.topology
-                .buckets
-                .values()
+                .buckets_in(*partition)
                 .any(|bucket| is_lost(*partition, bucket))
         };
         self.topology.partition_ids().filter(loses_data).collect()

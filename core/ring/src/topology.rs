@@ -361,6 +361,13 @@ impl Topology {
         (first..=u16::MAX).take(count).map(PartitionId)
     }
 
+    /// Returns the buckets that have a shard in a partition. A colocated bucket has only one shard.
+    pub fn buckets_in(&self, partition: PartitionId) -> impl Iterator<Item = &BucketSettings> {
+        self.buckets.values().filter(move |bucket| {
+            !bucket.colocated || self.partition_of(bucket.id, b"") == partition
+        })
+    }
+
     /// Whether a partition is not moving. Always false before the topology is sealed.
     #[must_use]
     pub fn is_at_rest(&self, partition: PartitionId) -> bool {

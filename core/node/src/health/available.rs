@@ -1,5 +1,7 @@
 //! Counts the partitions that have their quorums, for the status. Pure.
 
+use std::collections::BTreeMap;
+
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_eventual::coordinator::quorum::Requirement;
 use ringkeep_ring::shard::ShardId;
@@ -21,7 +23,13 @@ pub(super) fn partitions_available(
         .filter(|node| !refusing.contains(node))
         .collect();
     let mut distinct_buckets: Vec<&BucketSettings> = Vec::new();
+    let mut colocated: BTreeMap<PartitionId, Vec<&BucketSettings>> = BTreeMap::new();
     for bucket in topology.buckets.values() {
+        if bucket.colocated {
+            let partition = topology.partition_of(bucket.id, b"");
+            colocated.entry(partition).or_default().push(bucket);
+            continue;
+        }
         let alike = |seen: &&BucketSettings| {
             (seen.kind, &seen.n, &seen.earlier, seen.r, seen.w)
                 == (bucket.kind, &bucket.n, &bucket.earlier, bucket.r, bucket.w)
@@ -41,7 +49,8 @@ pub(super) fn partitions_available(
         if has_idle_shards && topology.buckets.keys().any(is_loading) {
             return false;
         }
-        distinct_buckets.iter().all(|bucket| {
+        let colocated = colocated.get(partition).into_iter().flatten();
+        distinct_buckets.iter().chain(colocated).all(|bucket| {
             // A new owner's answer always counts.
             let sure = |node: &NodeNumber| {
                 is_sure(*node, *partition)
@@ -151,6 +160,15 @@ mod tests {
             .unwrap();
         let found = available(&single, &[1, 2]);
         assert!(found > 0 && found < PARTITIONS, "{found}");
+    }
+
+    #[test]
+    fn a_colocated_bucket_needs_only_the_owners_of_its_shard() {
+        let mut bucket = BucketSettings::named("single", Replicas::Count(1));
+        bucket.colocated = true;
+        let topology = three_nodes().next().with_bucket(bucket).unwrap();
+        let lacking = [[1, 2], [1, 3], [2, 3]].map(|up| PARTITIONS - available(&topology, &up));
+        assert_eq!(lacking.iter().sum::<u32>(), 1);
     }
 
     #[test]

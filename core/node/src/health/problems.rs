@@ -480,7 +480,7 @@ fn partitions_short(topology: &Topology) -> usize {
         return 0;
     }
     let is_short = |partition: &PartitionId| {
-        topology.buckets.values().any(|bucket| {
+        topology.buckets_in(*partition).any(|bucket| {
             let replicas = topology.replica_set(*partition, bucket);
             replicas.present().len() < replicas.following().len()
         })

@@ -115,6 +115,24 @@ fn the_only_owner_of_a_cache_is_lost_without_a_recovery() {
 }
 
 #[test]
+fn a_member_without_the_shard_of_a_colocated_bucket_is_replaced() {
+    with_three(async |app| {
+        let mut single = BucketSettings::named("single", Replicas::Count(1));
+        single.colocated = true;
+        app.oldest().create_bucket(single).await.unwrap();
+        let topology = app.oldest().topology().unwrap();
+        let single = topology.bucket_named("single").unwrap();
+        let owner = topology.owners(topology.partition_of(single.id, b""), single)[0];
+        let mut others = app.running();
+        others.retain(|replica| app.node(*replica).id() != topology.members[&owner].id);
+        app.lose(&others[..1]);
+        app.add().await;
+        app.settle_and_check("the member is replaced").await;
+        assert!(app.oldest().topology().unwrap().lost.is_empty());
+    });
+}
+
+#[test]
 fn a_failed_lookup_is_no_evidence_of_a_death() {
     with_three(async |app| {
         let before = ids(app);
