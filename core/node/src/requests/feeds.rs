@@ -85,6 +85,14 @@ impl NodeCore {
                 })
             }
             FeedAction::Publish { message } => {
+                // The publisher then fetches the topology, in which another bucket may have that name.
+                if self
+                    .topology
+                    .newest()
+                    .is_some_and(|now| now.has_dropped(bucket))
+                {
+                    return Err(ringkeep_peers::gone(bucket));
+                }
                 let left = DISCOVERY
                     .saturating_sub(self.env.now().saturating_duration_since(serving.since));
                 if !left.is_zero()

@@ -185,6 +185,26 @@ fn a_client_learns_of_the_end_of_a_task_within_a_round_trip() {
 }
 
 #[test]
+fn a_client_publishes_to_the_bucket_that_has_the_name_now() {
+    World::run(
+        plan(ringkeep_base::settings::Durability::Sync),
+        async |world| {
+            founded(&world).await;
+            let client = world.cluster.outside(7).await.unwrap().store;
+            client.bucket("carts").publish("news", "old").await.unwrap();
+            let member = store(&world, 0);
+            member.drop_bucket("carts").await.unwrap();
+            let carts = BucketSettings::eventual("carts", Replicas::Count(3));
+            member.create_bucket(carts).await.unwrap();
+            let news = member.bucket("carts").subscribe("news").await.unwrap();
+            client.bucket("carts").publish("news", "new").await.unwrap();
+            let message = news.next(Some(SECOND)).await;
+            assert_eq!(message.unwrap().unwrap().value, "new");
+        },
+    );
+}
+
+#[test]
 fn a_dropped_bucket_stays_dropped_when_a_member_returns() {
     World::run(
         plan(ringkeep_base::settings::Durability::Sync),
