@@ -22,6 +22,11 @@ const HEDGE_MIN: Duration = Duration::from_millis(1);
 /// The longest such delay. Longer ones are noticeable.
 const HEDGE_MAX: Duration = Duration::from_millis(100);
 
+/// How long a slow transfer gives later ones more time.
+const TRANSFER_MEMORY: Duration = Duration::from_secs(60);
+/// The most time of a transfer, as a multiple of the usual timeout.
+const TRANSFER_TIMES_MAX: u32 = 128;
+
 /// Health of one member. Times are nanoseconds since an origin that the caller chooses.
 #[derive(Debug, Default)]
 pub(super) struct Circuit {
@@ -42,6 +47,10 @@ pub(super) struct Circuit {
     writes_elsewhere_until: AtomicU64,
     /// Estimated 99th percentile of the latency, or 0 before the first answer.
     usual: AtomicU64,
+    /// How long the slowest recent transfer took until its answer or its timeout.
+    slowest_transfer: AtomicU64,
+    /// When that is forgotten.
+    slowest_until: AtomicU64,
     /// The bytes of eventual writes that the member has not confirmed yet. Some may still wait for a connection.
     pub(super) unconfirmed: AtomicU64,
 }
@@ -196,6 +205,34 @@ impl Circuit {
             0 => INITIAL_LATENCY,
             usual => Duration::from_nanos(usual).clamp(HEDGE_MIN, HEDGE_MAX),
         }
+    }
+
+    /// Records a request that carried data, and was answered or has timed out.
+    pub(super) fn transferred(&self, began: u64, now: u64) {
+        let took = now.saturating_sub(began);
+        let slowest = self.slowest_transfer(now);
+        if took > slowest / 2 {
+            self.slowest_transfer
+                .store(took.max(slowest), Ordering::Relaxed);
+            self.slowest_until.store(
+                now.saturating_add(nanos(TRANSFER_MEMORY)),
+                Ordering::Relaxed,
+            );
+        }
+    }
+
+    fn slowest_transfer(&self, now: u64) -> u64 {
+        if now < self.slowest_until.load(Ordering::Relaxed) {
+            self.slowest_transfer.load(Ordering::Relaxed)
+        } else {
+            0
+        }
+    }
+
+    /// Twice the time of the slowest recent transfer. So each timeout doubles it, as in RFC 6298, section 5.5.
+    pub(super) fn transfer_timeout(&self, usual: Duration, now: u64) -> Duration {
+        let slowest = Duration::from_nanos(self.slowest_transfer(now));
+        (slowest * 2).clamp(usual, usual * TRANSFER_TIMES_MAX)
     }
 
     /// Updates the estimate: up by a quarter for a slower sample, down by 1/400 for a faster one. Settles at

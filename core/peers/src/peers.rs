@@ -236,6 +236,15 @@ impl Peers {
         !self.is_down(node) && !self.avoided(node)
     }
 
+    /// The deadline of a request that copies data from or to a member. On a slow link, it gets more than the `usual` time.
+    #[must_use]
+    pub fn transfer_deadline(&self, node: NodeNumber, usual: Duration) -> Deadline {
+        let timeout = self.member(node).map_or(usual, |member| {
+            member.circuit.transfer_timeout(usual, self.nanos())
+        });
+        self.env.deadline(timeout)
+    }
+
     /// Whether to ask other members first, because this one has failed recently or is unusually slow.
     #[must_use]
     pub fn avoided(&self, node: NodeNumber) -> bool {
@@ -485,6 +494,10 @@ impl Peers {
         } else {
             Some(began)
         };
+        let is_transfer = matches!(
+            request,
+            Request::Replicate { .. } | Request::Ingest(_) | Request::Page(_) | Request::Merkle(_)
+        );
         let observer = Arc::clone(&self.observer);
         let tell = move |observation, error: Option<&Error>| {
             if let Some(observer) = observer.get() {
@@ -495,6 +508,10 @@ impl Peers {
             circuit.unconfirmed.fetch_sub(bytes, Ordering::Relaxed);
             let passed = env.now().saturating_duration_since(origin);
             let now = u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX);
+            let was_sent = result.as_ref().err().is_none_or(Error::maybe_applied);
+            if is_transfer && was_sent {
+                circuit.transferred(began, now);
+            }
             match &result {
                 // The request was not sent for a local reason, which says nothing about the member.
                 Err(error)

@@ -28,7 +28,7 @@ use ringkeep_wire::{Request, Response};
 
 /// The size of a page. No request waits behind it.
 const PAGE_BYTES: usize = 512 << 10;
-/// An owner is left out if a page takes this many times `timeouts.peer_ms`. The next leader brings it up to date.
+/// An owner is left out if a page fails for this many times `timeouts.peer_ms`. The next leader brings it up to date.
 const TIMEOUTS_MAX: u32 = 10;
 const BACKOFF: Backoff = Backoff::from_ms(20, 500);
 
@@ -244,13 +244,18 @@ impl ShardLoad<'_> {
             .deadline(replicas.limits.peer_timeout * TIMEOUTS_MAX);
         let mut backoff = BACKOFF;
         let mut failure = None;
-        while self.is_up(node) && !patience.passed() {
+        loop {
+            let has_page =
+                |reported: &Progress| to.is_some_and(|to| self.first_lacking(reported) >= *to);
+            if progress.as_deref().is_some_and(has_page) {
+                return Ok(progress);
+            }
+            if !self.is_up(node) || patience.passed() {
+                break;
+            }
             let mut update = self.question();
             if let Some(reported) = progress.take() {
                 let lacking = self.first_lacking(&reported);
-                if to.is_some_and(|to| lacking >= *to) {
-                    return Ok(Some(reported));
-                }
                 // A restart has taken its unfinished table.
                 let lacks_earlier_pages = lacking < self.from;
                 planted!(LoadSkipsLostPages => let lacks_earlier_pages = false);
@@ -337,7 +342,10 @@ impl ShardLoad<'_> {
             receiver,
             ..
         } = self.strong;
-        let deadline = replicas.deps.env.deadline(replicas.limits.peer_timeout);
+        let deadline = replicas
+            .deps
+            .peers
+            .transfer_deadline(node, replicas.limits.peer_timeout);
         let is_own = node == replicas.deps.number;
         match request {
             Request::Ballot(ballot) if is_own => deadline

@@ -281,9 +281,14 @@ impl Replicator {
             );
             return failed;
         }
-        let request = self.request(updates);
-        let deadline = self.deps.env.deadline(self.limits.peer_timeout);
         let peers = &self.deps.peers;
+        let record_bytes: usize = sent.iter().map(|in_flight| in_flight.record_bytes).sum();
+        let deadline = if lane == Lane::Pages || record_bytes > CARRIED_BYTES_MAX {
+            peers.transfer_deadline(node, self.limits.peer_timeout)
+        } else {
+            self.deps.env.deadline(self.limits.peer_timeout)
+        };
+        let request = self.request(updates);
         let response = peers.call_either_way(node, request, deadline).await;
         failed.extend(self.receive(node, lane, sent, response));
         failed

@@ -183,7 +183,10 @@ impl Exchange {
     }
 
     pub(super) async fn call(&self, peer: NodeNumber, request: Request) -> Result<Response> {
-        let deadline = self.context.env.deadline(self.peer_timeout);
+        let deadline = self
+            .context
+            .peers
+            .transfer_deadline(peer, self.peer_timeout);
         match self
             .context
             .peers

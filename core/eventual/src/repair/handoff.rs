@@ -197,7 +197,10 @@ impl Handoff {
             return;
         }
         let flight = Arc::clone(flight);
-        let deadline = self.context.env.deadline(self.peer_timeout);
+        let deadline = self
+            .context
+            .peers
+            .transfer_deadline(owner, self.peer_timeout);
         let done = Box::new(move |reply| {
             flight.take(&hints, reply);
             drop(permits);

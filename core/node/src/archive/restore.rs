@@ -296,6 +296,22 @@ impl HeadWriter {
     }
 }
 
+/// Keys that do not become tables are written like those of an application, and with its time limits.
+fn with_slow_link_advice(error: Error) -> Error {
+    if !matches!(
+        error.kind(),
+        ErrorKind::Timeout | ErrorKind::QuorumUnavailable | ErrorKind::Overloaded
+    ) {
+        return error;
+    }
+    let text = format!(
+        "its owners have not stored a key in time ({}). If all of them run, the links between them may be \
+         too slow for these values: raise timeouts.peer_ms and timeout_ms",
+        error.message()
+    );
+    Error::new(error.kind(), text)
+}
+
 fn log_restored(head: &Head) {
     let reach = head.reach();
     let mut text = format!(
@@ -549,7 +565,8 @@ impl<'a> Load<'a> {
         self.loader
             .store()
             .load_archived(&self.head.buckets, values)
-            .await?;
+            .await
+            .map_err(with_slow_link_advice)?;
         *self.loaded.lock() = Some(last);
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringkeep::{Consistency, ReadOptions, Settings};
+use ringkeep::{BucketSettings, Consistency, ReadOptions, Replicas, Settings};
 use ringkeep_archive::Head;
 use ringkeep_base::PartitionId;
 use ringkeep_base::planted::Bug;
@@ -147,6 +147,34 @@ fn half_a_table_does_not_count_as_damage_when_its_loader_is_lost() {
         });
         assert!(is_loaded, "seed {seed}");
     });
+}
+
+#[test]
+fn a_load_and_a_join_end_although_each_page_takes_longer_than_a_request_may() {
+    let is_loaded = is_loaded_despite(0, async |app| {
+        let slow = |seconds| LinkQuality {
+            delay_per_mb: SECOND * seconds,
+            ..LinkQuality::default()
+        };
+        app.network.set_usual(slow(6));
+        app.await_head("the load", &|head| head.restore.is_none())
+            .await;
+        let events = BucketSettings::eventual("large events", Replicas::Count(3));
+        app.network.set_usual(slow(0));
+        app.oldest().create_bucket(events).await.unwrap();
+        for bucket in ["default", "large events"] {
+            app.oldest()
+                .bucket(bucket)
+                .put("largest", vec![1; 4 << 20])
+                .await
+                .unwrap();
+        }
+        app.network.set_usual(slow(2));
+        app.lose(&app.running()[..1]);
+        app.add().await;
+        app.settle().await;
+    });
+    assert!(is_loaded);
 }
 
 #[test]
