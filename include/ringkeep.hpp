@@ -165,6 +165,7 @@ class Queue {
   struct DeadJob {
     std::string id, value;
     std::uint64_t attempts;
+    std::string error;
   };
   // Adds a job, which can be claimed after the delay. Returns its id. Takes the options timeout and retry.
   std::string push(std::string_view value, std::chrono::milliseconds delay = {}, const Options &options = {}) {
@@ -177,14 +178,20 @@ class Queue {
   // has died, 30 s unless given.
   std::optional<Claim> claim(Time lease = std::nullopt, Time wait = std::nullopt) {
     rk_claim_handle *raw = nullptr;
-    if (call(rk_claim, detail::ms(lease), detail::ms(wait), max_attempts_, &raw) == RK_NOT_FOUND) return std::nullopt;
+    rk_status status = call(rk_claim, detail::ms(lease), detail::ms(wait), max_attempts_, detail::ms(backoff_), &raw);
+    if (status == RK_NOT_FOUND) return std::nullopt;
     return Claim(raw);
   }
-  // A worker's loop: calls work for each job, which is done when that returns. An exception gives the job back, and
+  // A worker's loop: calls work for each job, which is done when that returns. An exception fails the job, and
   // ends the loop. Otherwise it outlasts outages, and ends when another thread closes the store.
   void jobs(const std::function<void(Claim &)> &work, Time lease = std::nullopt) {
     while (std::optional<Claim> job = next(lease)) {
-      work(*job);
+      try {
+        work(*job);
+      } catch (const std::exception &error) {
+        rk_claim_fail(job->claim_.get(), detail::bytes(error.what()), nullptr);
+        throw;
+      }
       try {
         job->done();
       } catch (const Error &) {
@@ -200,11 +207,12 @@ class Queue {
   // The oldest jobs that have used up their attempts, at most limit.
   std::vector<DeadJob> dead(std::size_t limit = 1000) const {
     struct Found { std::vector<DeadJob> jobs; std::size_t limit; bool exhausted; } found{{}, limit, false};
-    rk_dead_fn add = [](void *user, rk_bytes id, rk_bytes value, std::uint64_t attempts) noexcept -> rk_status {
+    rk_dead_fn add = [](void *user, rk_bytes id, rk_bytes value, std::uint64_t attempts, rk_bytes error) noexcept -> rk_status {
       auto *to = static_cast<Found *>(user);
       if (to->jobs.size() == to->limit) return RK_END;
       try {
-        to->jobs.push_back({std::string(detail::view(id)), std::string(detail::view(value)), attempts});
+        to->jobs.push_back({std::string(detail::view(id)), std::string(detail::view(value)), attempts,
+                            std::string(detail::view(error))});
       } catch (const std::bad_alloc &) {
         to->exhausted = true;
       }
@@ -227,8 +235,8 @@ class Queue {
     }
   }
   friend class Bucket;
-  Queue(std::shared_ptr<rk_bucket> bucket, std::string_view name, std::int64_t max_attempts)
-      : bucket_(std::move(bucket)), name_(name), max_attempts_(max_attempts) {}
+  Queue(std::shared_ptr<rk_bucket> bucket, std::string_view name, std::int64_t max_attempts, Time backoff)
+      : bucket_(std::move(bucket)), name_(name), max_attempts_(max_attempts), backoff_(backoff) {}
   template <typename Function, typename... Arguments>
   rk_status call(Function function, Arguments... arguments) const {
     return detail::call(function, bucket_.get(), detail::bytes(name_), arguments...);
@@ -236,6 +244,7 @@ class Queue {
   std::shared_ptr<rk_bucket> bucket_;
   std::string name_;
   std::int64_t max_attempts_;
+  Time backoff_;
 };
 
 // A named keyspace of a store.
@@ -415,7 +424,10 @@ class Bucket {
     return change(rk_get_or_set, key, computed, options, detail::ms(wait)).value();
   }
   // A queue of jobs, whose name is apart from the keys. A job that it claims is dead after max_attempts, 5 unless given.
-  Queue queue(std::string_view name, std::int64_t max_attempts = -1) { return Queue(bucket_, name, max_attempts); }
+  // backoff is the pause after its first failure, 4 s unless given.
+  Queue queue(std::string_view name, std::int64_t max_attempts = -1, Time backoff = std::nullopt) {
+    return Queue(bucket_, name, max_attempts, backoff);
+  }
   // Gives the present value of a key, and then its latest state after each change. If the cluster is away for the
   // timeout, 30 s unless given, a step throws, and the watch continues.
   Feed<Change> watch(std::string_view key, Time timeout = std::nullopt) const {

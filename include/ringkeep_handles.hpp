@@ -85,8 +85,8 @@ class Lock {
   std::unique_ptr<rk_lock_handle, Release> lock_;
 };
 
-// A job that this process works on. Call done when the work has succeeded. Otherwise the job is given back at the end of
-// its scope. Only the first of done and release counts.
+// A job that this process works on. Call done when the work has succeeded. Otherwise the job fails at the end of its
+// scope. Ending it twice throws InvalidArgument.
 class Claim {
  public:
   // Both are valid as long as the claim exists.
@@ -94,10 +94,14 @@ class Claim {
   std::string_view value() const noexcept { return detail::view(rk_claim_value(claim_.get())); }
   // How often the job was claimed, including this time.
   std::uint64_t attempts() const noexcept { return rk_claim_attempts(claim_.get()); }
+  // The error with which the job has last failed, or nothing.
+  std::string_view error() const noexcept { return detail::view(rk_claim_error(claim_.get())); }
   // Throws ConditionFailed once the lease is lost or has ended.
   void check() const { detail::call(rk_claim_check, claim_.get()); }
   // Removes the job from its queue. Throws ConditionFailed if the lease was lost.
   void done() { detail::call(rk_claim_done, claim_.get()); }
+  // Gives the job back with this error, to be claimed again after its backoff. After its last attempt, it is dead.
+  void fail(std::string_view error) { detail::call(rk_claim_fail, claim_.get(), detail::bytes(error)); }
   // Gives the job back, to be claimed again after the delay. After its last attempt, it is dead.
   void release(std::chrono::milliseconds delay = {}) { detail::call(rk_claim_release, claim_.get(), delay.count()); }
 
@@ -107,7 +111,7 @@ class Claim {
   struct Release {
     // The job returns after its lease if this fails.
     void operator()(rk_claim_handle *claim) const noexcept {
-      rk_claim_release(claim, 0, nullptr);
+      rk_claim_fail(claim, detail::bytes("its worker has left the scope of the job without done"), nullptr);
       rk_claim_free(claim);
     }
   };

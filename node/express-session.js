@@ -36,15 +36,17 @@ class SessionStore extends Store {
     return session
   }
 
+  async #read(id) {
+    const { siblings: [session], expires: [expires] } = await this.#bucket.read(this.#prefix + id)
+    if (session === undefined) return null
+    // `touch` moves only the expiry of the key.
+    if (session.cookie?.expires && expires) session.cookie.expires = new Date(expires).toISOString()
+    this.#remember(id, session)
+    return session
+  }
+
   get(id, callback) {
-    answer(callback, async () => {
-      const { siblings: [session], expires: [expires] } = await this.#bucket.read(this.#prefix + id)
-      if (session === undefined) return null
-      // `touch` moves only the expiry of the key.
-      if (session.cookie?.expires && expires) session.cookie.expires = new Date(expires).toISOString()
-      this.#remember(id, session)
-      return session
-    })
+    answer(callback, () => this.#read(id))
   }
 
   set(id, session, callback) {
@@ -76,8 +78,11 @@ class SessionStore extends Store {
   all(callback) {
     answer(callback, async () => {
       const sessions = Object.create(null)
-      for await (const [key, session] of this.#bucket.scan({ prefix: this.#prefix })) {
-        sessions[String(key).slice(this.#prefix.length)] = session
+      for await (const [key] of this.#bucket.scan({ prefix: this.#prefix })) {
+        // A scan does not tell the expiry.
+        const id = String(key).slice(this.#prefix.length)
+        const session = await this.#read(id)
+        if (session !== null) sessions[id] = session
       }
       return sessions
     })

@@ -133,6 +133,12 @@ export interface Entry<V = Buffer> {
 /** Type of the values that a bucket accepts if its `get` returns `V`. */
 export type Input<V> = V extends Buffer ? Bytes : V
 
+/** Converts the values of a bucket to and from your own type. An error of either function is the `cause` of an InvalidArgumentError. */
+export interface Codec<T> {
+  encode: (value: T) => Bytes
+  decode: (bytes: Buffer) => T
+}
+
 /** A named keyspace of a store. */
 export class Bucket<V = Buffer> {
   protected constructor(...internal: never)
@@ -338,7 +344,7 @@ export class Store extends Bucket<Buffer> implements AsyncDisposable {
    */
   bucket(name: string, o?: { codec?: 'bytes' | undefined; resolve?: ((siblings: readonly Buffer[]) => Buffer) | undefined }): Bucket<Buffer>
   bucket(name: string, o: { codec: 'utf8'; resolve?: ((siblings: readonly string[]) => string) | undefined }): Bucket<string>
-  bucket<T = unknown>(name: string, o: { codec: 'json'; resolve?: ((siblings: readonly T[]) => T) | undefined }): Bucket<T>
+  bucket<T = unknown>(name: string, o: { codec: 'json' | Codec<T>; resolve?: ((siblings: readonly T[]) => T) | undefined }): Bucket<T>
   /** Returns all counters and gauges by name. */
   metrics(): Record<string, number>
   /** Closes the store. Waits at most `timeout` for running writes. Reads may fail. Idempotent. */

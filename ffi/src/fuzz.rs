@@ -409,7 +409,7 @@ impl Held {
                 "push" => rk_push(b, key, value, first, o, entry, err),
                 "claim" => {
                     rk_claim_free(self.claim);
-                    rk_claim(b, key, first, 0, second, &raw mut self.claim, err)
+                    rk_claim(b, key, first, 0, second, -1, &raw mut self.claim, err)
                 }
                 "done" => rk_claim_done(self.claim, err),
                 "release claim" => rk_claim_release(self.claim, first, err),

@@ -3,7 +3,7 @@
 use std::ffi::c_void;
 
 use bytes::Bytes;
-use ringkeep_surface::{ClaimHandle, Error, Operation, Reply, Result, errors};
+use ringkeep_surface::{ClaimHandle, Error, JobEnd, Operation, Reply, Result, errors};
 
 use crate::asynchronous::{Completed, acquire_async, rk_done, rk_op, rk_queue, start};
 use crate::bucket::{Output, acquire, fields, read, rk_bucket, write};
@@ -60,6 +60,7 @@ pub type rk_dead_fn = Option<
         id: rk_bytes,
         value: rk_bytes,
         attempts: u64,
+        error: rk_bytes,
     ) -> rk_status,
 >;
 
@@ -124,6 +125,7 @@ unsafe fn push_operation(
             queue: input::bytes(queue, QUEUE)?,
             value: input::bytes(value, "the value")?,
             delay: input::duration("delay_ms", delay_ms)?,
+            traceparent: None,
             options: input::unconditional_options(o, event_loop)?,
         }
     })
@@ -131,8 +133,8 @@ unsafe fn push_operation(
 
 /// Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. lease_ms: how long
 /// the job stays claimed after this process has died; -1: 30 s. max_attempts: after this many attempts the job is
-/// dead; -1: 5. The wait outlasts outages, and ends with RK_CLOSED when another thread closes the store. rk_close
-/// waits for the claims that are neither done, released nor freed.
+/// dead; -1: 5. backoff_ms: the pause after its first failure, which grows fourfold; -1: 4 s. The wait outlasts outages,
+/// and ends with RK_CLOSED when another thread closes the store. rk_close waits for the claims that have not ended.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_claim(
     b: *mut rk_bucket,
@@ -140,12 +142,13 @@ pub unsafe extern "C" fn rk_claim(
     lease_ms: i64,
     wait_ms: i64,
     max_attempts: i64,
+    backoff_ms: i64,
     out: *mut *mut rk_claim_handle,
     err: *mut rk_error,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
-        let claim = || claim_operation(queue, lease_ms, wait_ms, max_attempts);
+        let claim = || claim_operation(queue, lease_ms, wait_ms, max_attempts, backoff_ms);
         acquire("claim", b, out, err, claim, |claim, _| {
             rk_claim_handle(claim)
         })
@@ -161,6 +164,7 @@ pub unsafe extern "C" fn rk_claim_async(
     lease_ms: i64,
     wait_ms: i64,
     max_attempts: i64,
+    backoff_ms: i64,
     out: *mut *mut rk_claim_handle,
     q: *mut rk_queue,
     cb: rk_done,
@@ -169,7 +173,7 @@ pub unsafe extern "C" fn rk_claim_async(
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
-        let claim = || claim_operation(queue, lease_ms, wait_ms, max_attempts);
+        let claim = || claim_operation(queue, lease_ms, wait_ms, max_attempts, backoff_ms);
         acquire_async(b, (out, rk_claim_handle), q, cb, user, op, claim)
     }
 }
@@ -179,6 +183,7 @@ unsafe fn claim_operation(
     lease_ms: i64,
     wait_ms: i64,
     max_attempts: i64,
+    backoff_ms: i64,
 ) -> Result<Operation> {
     Ok(Operation::Claim {
         // SAFETY: the caller passes NULL or valid pointers.
@@ -186,6 +191,7 @@ unsafe fn claim_operation(
         lease: input::duration("lease_ms", lease_ms)?,
         wait: input::duration("wait_ms", wait_ms)?,
         max_attempts: input::count("max_attempts", max_attempts)?,
+        backoff: input::duration("backoff_ms", backoff_ms)?,
     })
 }
 
@@ -210,6 +216,14 @@ pub unsafe extern "C" fn rk_claim_attempts(c: *const rk_claim_handle) -> u64 {
     unsafe { c.as_ref() }.map_or(0, |claim| claim.0.attempts().into())
 }
 
+/// The error with which the job has last failed. Empty if there is none, or if c is NULL.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_claim_error(c: *const rk_claim_handle) -> rk_bytes {
+    // SAFETY: guaranteed by this function's caller.
+    let error = unsafe { c.as_ref() }.and_then(|claim| claim.0.error());
+    error.map_or(EMPTY, |error| borrowed(error.as_bytes()))
+}
+
 /// Checks that this process still holds the job. RK_CONDITION_FAILED: the lease is lost or has ended.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_claim_check(
@@ -224,14 +238,31 @@ pub unsafe extern "C" fn rk_claim_check(
     }
 }
 
-/// Removes the job from its queue. RK_CONDITION_FAILED: the lease was lost. Only the first of rk_claim_done and
-/// rk_claim_release counts.
+/// Removes the job from its queue. RK_CONDITION_FAILED: the lease was lost. RK_INVALID_ARGUMENT: the job has
+/// ended before.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_claim_done(c: *mut rk_claim_handle, err: *mut rk_error) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
         call(c, "the claim", err, |claim| {
-            wait(claim.0.done()).map(|()| errors::OK)
+            wait(claim.0.end(JobEnd::Done)).map(|()| errors::OK)
+        })
+    }
+}
+
+/// Gives the job back, to be claimed again after its backoff. After its last attempt, it is dead. It keeps the first
+/// 1,000 bytes of error, which is UTF-8.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_claim_fail(
+    c: *mut rk_claim_handle,
+    error: rk_bytes,
+    err: *mut rk_error,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe {
+        call(c, "the claim", err, |claim| {
+            let error = String::from_utf8_lossy(&input::bytes(error, "the error")?).into_owned();
+            wait(claim.0.end(JobEnd::Fail(error))).map(|()| errors::OK)
         })
     }
 }
@@ -244,18 +275,15 @@ pub unsafe extern "C" fn rk_claim_release(
     err: *mut rk_error,
 ) -> rk_status {
     let release = |claim: &rk_claim_handle| {
-        wait(
-            claim
-                .0
-                .release(input::duration("delay_ms", delay_ms)?.unwrap_or_default()),
-        )?;
+        let delay = input::duration("delay_ms", delay_ms)?.unwrap_or_default();
+        wait(claim.0.end(JobEnd::Release(delay)))?;
         Ok(errors::OK)
     };
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe { call(c, "the claim", err, release) }
 }
 
-/// Frees a claim. If the job is still held, it is given back in the background.
+/// Frees a claim. If the job is still held, that counts as its failure.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_claim_free(c: *mut rk_claim_handle) {
     // SAFETY: guaranteed by this function's caller.
@@ -301,14 +329,23 @@ pub unsafe extern "C" fn rk_dead_jobs(
                 after: after.take(),
             })?;
             for job in page {
-                let [id, value, attempts] = fields(job)?;
+                let [id, value, attempts, error] = fields(job)?;
+                let error: String = error.try_into()?;
+                let error = borrowed(error.as_bytes());
                 let id: String = id.try_into()?;
                 let value: Option<Bytes> = value.try_into()?;
                 let value = value.unwrap_or_default();
                 let attempts = attempts.try_into()?;
                 // SAFETY: the caller's function. The bytes live until it returns.
-                if unsafe { function(user, borrowed(id.as_bytes()), borrowed(&value), attempts) }
-                    != errors::OK
+                if unsafe {
+                    function(
+                        user,
+                        borrowed(id.as_bytes()),
+                        borrowed(&value),
+                        attempts,
+                        error,
+                    )
+                } != errors::OK
                 {
                     return Ok(errors::OK);
                 }

@@ -164,6 +164,7 @@ pub unsafe extern "C" fn rk_transaction_push(
             queue,
             value,
             input::duration("delay_ms", delay_ms)?.unwrap_or_default(),
+            None,
         )?;
         Ok(errors::OK)
     };

@@ -1,5 +1,6 @@
 'use strict'
-// Codecs convert the values of a bucket: bytes, text or JSON. `encode` returns the stored string or bytes,
+// Codecs convert the values of a bucket: bytes, text, JSON or the application's own type.
+// `encode` returns the stored string or bytes,
 // `decode` reads a value from a reply, and `stored` returns what `get` would return for an encoded value.
 
 const { isUtf8 } = require('node:buffer')
@@ -113,16 +114,34 @@ const json = {
 
 /** Encodes the end of a value, for `append`. */
 function encodeSuffix(codec, value) {
-  if (codec === json) throw invalid('cannot append to a JSON value: use update')
+  if (codec !== bytes && codec !== utf8) throw invalid('cannot append to a JSON value, or to one with your own codec: use update')
   return codec.encode(value)
 }
 
 const codecs = { bytes, utf8, json }
 
-/** Returns a codec by name. The default is bytes. */
-function codecNamed(name = 'bytes') {
-  if (Object.hasOwn(codecs, name)) return codecs[name]
-  throw invalid('codec must be bytes, utf8 or json')
+/** Adapts the codec of an application. */
+function custom(own) {
+  const call = (name, argument) => {
+    try {
+      return finished(own[name](argument))
+    } catch (cause) {
+      throw invalid(`the codec cannot ${name} the value: ${cause?.message ?? typeName(cause)}`, cause)
+    }
+  }
+  return {
+    // An encoder may reuse its buffer.
+    encode: (value) => owned(checkBytes('the result of encode', call('encode', value))),
+    decode: (buffer, start, end) => call('decode', copy(buffer, start, end)),
+    stored: (encoded) => call('decode', Buffer.from(encoded))
+  }
+}
+
+/** Returns the codec of an option. The default is bytes. */
+function codecOf(codec = 'bytes') {
+  if (typeof codec?.encode === 'function' && typeof codec.decode === 'function') return custom(codec)
+  if (typeof codec === 'string' && Object.hasOwn(codecs, codec)) return codecs[codec]
+  throw invalid('codec must be bytes, utf8 or json, or an object with the functions encode and decode')
 }
 
 /** Decodes a value for an error. A value that does not fit the codec stays a Buffer, and does not hide the error. */
@@ -134,4 +153,4 @@ function decodedForError(codec, value) {
   }
 }
 
-module.exports = { codecNamed, bytes, checkBytes, checkFunction, decodedForError, encodeSuffix, finished, isPromise, owned, shown, typeName }
+module.exports = { codecOf, bytes, checkBytes, checkFunction, decodedForError, encodeSuffix, finished, isPromise, owned, shown, typeName }

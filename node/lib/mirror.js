@@ -88,11 +88,12 @@ function textOf(key) {
   return isUtf8(checkBytes('the key', key)) ? Buffer.from(key).toString() : undefined
 }
 
-/** Freezes a JSON value, because all readers share it. Buffers cannot be frozen. */
+/** Freezes the arrays and plain objects of a value, because all readers share it. */
 function frozen(value) {
   for (const left = [value]; left.length > 0; ) {
     const each = left.pop()
-    if (typeof each !== 'object' || each === null || Buffer.isBuffer(each)) continue
+    if (typeof each !== 'object' || each === null || Object.isFrozen(each)) continue
+    if (!Array.isArray(each) && Object.getPrototypeOf(each) !== Object.prototype) continue
     for (const part of Object.values(Object.freeze(each))) left.push(part)
   }
   return value

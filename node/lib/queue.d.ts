@@ -6,11 +6,15 @@ import type { RetryOptions } from './strong.js'
 export interface QueueOptions {
   /** After this many attempts, a job that this handle has claimed moves to the dead jobs. The default is 5. */
   maxAttempts?: number | undefined
+  /** The longest pause after the first failure of a job. Each further one is four times as long. The default is 4 s. */
+  backoff?: number | undefined
 }
 
 export interface PushOptions extends RetryOptions {
   /** How long it takes until the job can be claimed. */
   delay?: number | undefined
+  /** The span that pushes the job, as in W3C Trace Context. `ringkeep/opentelemetry` sets it. */
+  traceparent?: string | undefined
 }
 
 export interface ClaimOptions extends Abortable {
@@ -18,6 +22,15 @@ export interface ClaimOptions extends Abortable {
   lease?: number | undefined
   /** How long to wait for a job. The default is 0. */
   wait?: number | undefined
+}
+
+export interface WorkOptions<V = Buffer> extends ClaimOptions {
+  /** The most jobs that run at once. The default is 8. */
+  concurrency?: number | undefined
+  /** The worker stops if there is no job for this long. By default, it never does. */
+  wait?: number | undefined
+  /** Gets the errors of the handler and of `done`. By default, they go to `console.error`. */
+  onError?: ((error: unknown, job: Claim<V>) => unknown) | undefined
 }
 
 export interface QueueStats {
@@ -33,6 +46,8 @@ export interface DeadJob<V = Buffer> {
   /** It stays a Buffer if it does not fit the codec. */
   value: V
   attempts: number
+  /** The reason for its last failure, unless it was only released. */
+  error: string | undefined
 }
 
 /** A queue in a strong bucket. It delivers each job at least once, and the oldest first. */
@@ -42,15 +57,18 @@ export interface Queue<V = Buffer> {
   /**
    * Claims the oldest job. Returns `undefined` if there is none after `wait`.
    *
-   * With `fn`, the job is done when `fn` has ended, and the result is that of `fn`. If `fn` throws, the job is given
-   * back.
+   * With `fn`, the job is done when `fn` has ended, and the result is that of `fn`. If `fn` throws, the job fails.
    */
   claim(o?: ClaimOptions): Promise<Claim<V> | undefined>
   claim<T>(o: ClaimOptions | undefined, fn: (job: Claim<V>) => T | Promise<T>): Promise<T | undefined>
   /**
-   * The jobs for a worker's `for await`. A job is done when the loop goes on, unless it was released. An error or a
-   * `break` gives it back. The loop outlasts outages. It ends when the store closes or the signal aborts, or if there is
-   * no job for `wait`, which has no limit by default.
+   * Calls `handler` with each job. The job is done if that succeeds, and fails if it throws. The worker outlasts outages. It
+   * stops at `close`, at SIGTERM or when the signal aborts. The promise resolves once its running jobs have ended.
+   */
+  work(handler: (job: Claim<V>) => unknown, o?: WorkOptions<V>): Promise<void>
+  /**
+   * The jobs for a `for await` of your own, which stops as `work` does. End each with `done` or `fail`. An error or a `break`
+   * fails the present job, unless it has ended.
    */
   jobs(o?: ClaimOptions): AsyncIterableIterator<Claim<V>>
   stats(o?: Abortable): Promise<QueueStats>
@@ -63,8 +81,8 @@ export interface Queue<V = Buffer> {
 }
 
 /**
- * A job that this process works on. Its lease is renewed in the background. Only the first of `done` and `release`
- * counts. Without `done`, the job is given back: at the end of `await using`, or when it is garbage-collected.
+ * A job that this process works on. Its lease is renewed in the background. Ending it twice is an error. Without
+ * an end, the job fails: at the end of `await using`, or when it is garbage-collected.
  */
 export interface Claim<V = Buffer> extends AsyncDisposable {
   readonly id: string
@@ -72,10 +90,16 @@ export interface Claim<V = Buffer> extends AsyncDisposable {
   readonly value: V
   /** How often the job was claimed, including this time. */
   readonly attempts: number
+  /** The error with which the job has last failed. */
+  readonly error: string | undefined
+  /** The `traceparent` of its push. */
+  readonly traceparent: string | undefined
   /** Throws a ConditionFailedError once the lease is lost or has ended. */
   check(): void
   /** Removes the job from its queue. Rejects with a ConditionFailedError if the lease was lost. */
   done(): Promise<void>
+  /** Gives the job back with this error, to be claimed again after its backoff. After its last attempt, it is dead. */
+  fail(error: unknown): Promise<void>
   /** Gives the job back, to be claimed again after `delay`. After its last attempt, it is dead. If the signal of its claim has aborted, the attempt does not count. */
   release(o?: { delay?: number | undefined }): Promise<void>
 }

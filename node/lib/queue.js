@@ -1,30 +1,33 @@
 'use strict'
 // Queues of jobs in strong buckets, and the claims of their workers.
 
-const { checkBytes, checkFunction, decodedForError, owned, typeName } = require('./codec.js')
+const { inspect } = require('node:util')
+const { checkBytes, checkFunction, decodedForError, finished, owned, typeName } = require('./codec.js')
 const { afterRetry, invalid } = require('./errors.js')
 const { loop, native, now, run, signalOf } = require('./operations.js')
 const options = require('./options.js')
-const { asyncDispose, holding } = require('./strong.js')
+const { prepare } = require('./replica.js')
+const { asyncDispose, traceparentOf } = require('./strong.js')
 
-/** A wait without an end. */
-const FOREVER = 100 * 365 * 86_400_000
+const CONCURRENCY = 8
 
-/** Lets the `done` of a claim also claim the next job. */
-let prefetchNext
+/** The private members of a claim that its queue needs. */
+let hasEnded, leaveLoop
 
 class Queue {
   #bucket
   #name
   #codec
   #maxAttempts
+  #backoff
 
   constructor(bucket, name, codec, o) {
-    options.checkNames(o, ['maxAttempts'])
+    options.checkNames(o, ['maxAttempts', 'backoff'])
     this.#bucket = bucket
     this.#name = owned(checkBytes('the name of a queue', name))
     this.#codec = codec
     this.#maxAttempts = options.optional(options.count, 'maxAttempts', o.maxAttempts)
+    this.#backoff = options.milliseconds('backoff', o.backoff)
   }
 
   /** Starts a native function that takes the name of the queue first. */
@@ -35,8 +38,8 @@ class Queue {
   async push(value, o = {}) {
     const retry = o?.retry
     try {
-      const json = options.changeOptions(o, ['delay', 'timeout', 'retry', 'signal'])
-      return await this.#run(native.bucketPush, [this.#codec.encode(value), options.milliseconds('delay', o.delay), json], o)
+      const json = options.changeOptions(o, ['delay', 'traceparent', 'timeout', 'retry', 'signal'])
+      return await this.#run(native.bucketPush, [this.#codec.encode(value), options.milliseconds('delay', o.delay), traceparentOf(o), json], o)
     } catch (error) {
       throw typeof retry === 'string' ? afterRetry(error, retry) : error
     }
@@ -45,28 +48,81 @@ class Queue {
   async claim(o = {}, fn) {
     if (fn !== undefined) checkFunction('claim takes a function of the job', fn)
     options.checkNames(o, ['lease', 'wait', 'signal'])
-    const given = [options.milliseconds('lease', o.lease), options.milliseconds('wait', o.wait), this.#maxAttempts]
-    const claimed = await this.#run(native.bucketClaim, given, o, (_, id) => loop.takeClaim(id))
-    if (claimed === null) return undefined
-    const job = new Claim(claimed, this.#codec, signalOf(o))
-    return fn === undefined ? job : holding(job, fn, () => job.done())
+    const job = await this.#claim(native.bucketClaim, o)
+    if (fn === undefined || job === undefined) return job
+    const result = await handle(job, fn)
+    if (!hasEnded(job)) await job.done()
+    return result
+  }
+
+  async #claim(operation, o, stop = signalOf(o)) {
+    const given = [options.milliseconds('lease', o.lease), options.milliseconds('wait', o.wait), this.#maxAttempts, this.#backoff]
+    const claimed = await this.#run(operation, given, o, (_, id) => loop.takeClaim(id))
+    return claimed === null ? undefined : new Claim(claimed, this.#codec, stop)
+  }
+
+  /** The next job of a worker, or `undefined` if that stops. */
+  #next(o) {
+    return this.#claim(native.bucketNextJob, o).catch((error) => {
+      if (error?.code !== 'RINGKEEP_CLOSED' && !o.signal?.aborted) throw error
+    })
+  }
+
+  /**
+   * Waits for jobs. Each starts a lane, which goes on with further jobs until none is ready. So an idle worker has one
+   * waiting claim, and a busy one gets each job with the end of the one before.
+   */
+  async work(handler, o = {}) {
+    checkFunction('work takes a function of the job', handler)
+    options.checkNames(o, ['concurrency', 'lease', 'wait', 'signal', 'onError'])
+    const { concurrency = CONCURRENCY, onError = logFailure, lease, wait } = o
+    if (!Number.isSafeInteger(concurrency) || concurrency < 1) throw invalid('concurrency must be an integer of at least 1')
+    checkFunction('onError must be a function', onError)
+    const signal = signalOf(o)
+    prepare()
+    const lanes = new Set()
+    let wake
+    try {
+      for (let job; (job = await this.#next({ lease, wait, signal })); ) {
+        const lane = this.#drain(job, handler, { lease, signal, onError }).then(() => {
+          lanes.delete(lane)
+          wake?.()
+        })
+        lanes.add(lane)
+        if (lanes.size === concurrency) await new Promise((resolve) => (wake = resolve))
+      }
+    } finally {
+      await Promise.all(lanes)
+    }
+  }
+
+  async #drain(first, handler, { lease, signal, onError }) {
+    for (let job = first; job !== undefined; ) {
+      try {
+        await handle(job, handler)
+        if (!hasEnded(job)) await job.done()
+      } catch (error) {
+        await (async () => onError(error, job))().catch((own) => logFailure(own, job))
+      }
+      if (signal?.aborted) return leaveLoop(job)
+      // If an error lasts, the waiting claim throws it.
+      job = await this.#claim(native.bucketNextJob, { lease, wait: 0 }, signal).catch(() => {})
+    }
   }
 
   async *jobs(o = {}) {
     options.checkNames(o, ['lease', 'wait', 'signal'])
-    for (;;) {
-      const job = await this.claim({ ...o, wait: o.wait ?? FOREVER }).catch((error) => {
-        if (error?.code !== 'RINGKEEP_CLOSED' && !o.signal?.aborted) throw error
-      })
-      if (job === undefined) return
-      prefetchNext(job)
+    prepare()
+    for (let job; (job = await this.#next(o)); ) {
       let goesOn = false
       try {
         yield job
         goesOn = true
       } finally {
-        // At worst, the job is delivered again.
-        await (goesOn ? job.done() : job.release()).catch(() => {})
+        if (!goesOn) {
+          await leaveLoop(job)
+          await failUnlessEnded(job, 'its worker has left the loop without ending the job')
+        }
       }
     }
   }
@@ -82,10 +138,10 @@ class Queue {
     for (let after; ; ) {
       const page = (await this.#run(native.bucketDeadJobs, [after], o)).values
       if (page.length === 0) return
-      for (const { values: [id, value, attempts] } of page) {
+      for (const { values: [id, value, attempts, error] } of page) {
         after = id
         // A job may be dead because its value does not fit the codec.
-        yield { id, value: decodedForError(this.#codec, value), attempts }
+        yield { id, value: decodedForError(this.#codec, value), attempts, error: error || undefined }
       }
     }
   }
@@ -105,12 +161,41 @@ class Queue {
   }
 }
 
+/** Runs the function of the application. If that throws, the job fails. */
+async function handle(job, fn) {
+  try {
+    return finished(await fn(job))
+  } catch (error) {
+    await failUnlessEnded(job, error)
+    throw error
+  }
+}
+
+/** If this does not arrive, the job returns after its lease. */
+async function failUnlessEnded(job, error) {
+  if (!hasEnded(job)) await job.fail(error).catch(() => {})
+}
+
+function logFailure(error, { id, attempts }) {
+  console.error(`ringkeep: job ${id} has failed in attempt ${attempts}:`, error)
+}
+
+/** The text that a failed job keeps. Anything can be thrown. */
+function describe(error) {
+  try {
+    return typeof error === 'string' || typeof error?.stack === 'string' ? String(error) : inspect(error)
+  } catch {
+    return 'an error without a text'
+  }
+}
+
 class Claim {
   #native
   #signal
 
   static {
-    prefetchNext = (job) => job.#native.prefetchNext()
+    hasEnded = (job) => job.#native.hasEnded
+    leaveLoop = (job) => run((id) => job.#native.leaveLoop(id)).catch(() => {})
   }
 
   constructor(claimed, codec, signal) {
@@ -122,7 +207,9 @@ class Claim {
     Object.defineProperties(this, {
       id: { value: claimed.id, enumerable: true },
       value: { get, enumerable: true },
-      attempts: { value: claimed.attempts, enumerable: true }
+      attempts: { value: claimed.attempts, enumerable: true },
+      error: { value: claimed.error ?? undefined, enumerable: true },
+      traceparent: { value: claimed.traceparent ?? undefined }
     })
   }
 
@@ -134,15 +221,22 @@ class Claim {
     return run((id) => this.#native.done(id))
   }
 
+  fail(error) {
+    return run((id) => (this.#isStopped() ? this.#native.stop(id) : this.#native.fail(id, describe(error))))
+  }
+
+  #isStopped() {
+    return this.#signal?.aborted && this.#signal.reason?.name !== 'TimeoutError'
+  }
+
   async release(o = {}) {
     options.checkNames(o, ['delay'])
     const delay = options.milliseconds('delay', o.delay) ?? 0
-    const isStopped = delay === 0 && this.#signal?.aborted && this.#signal.reason?.name !== 'TimeoutError'
-    await run((id) => (isStopped ? this.#native.stop(id) : this.#native.release(id, delay)))
+    await run((id) => (delay === 0 && this.#isStopped() ? this.#native.stop(id) : this.#native.release(id, delay)))
   }
 
   [asyncDispose]() {
-    return this.release()
+    return failUnlessEnded(this, 'its worker has left the block without ending the job')
   }
 }
 

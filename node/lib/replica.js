@@ -1,18 +1,22 @@
 'use strict'
-// Lets the process of a node hand over or archive its data, however it ends. This is the only place where Ringkeep
-// changes the state of its process. See decision 0061.
+// Lets a process finish its jobs, and hand over or archive its data, however it ends. This is the only place where
+// Ringkeep changes the state of its process. See decision 0061.
 
 const { constants } = require('node:os')
+const { setTimeout: sleep } = require('node:timers/promises')
 const { isMainThread } = require('node:worker_threads')
 const { native } = require('./operations.js')
 
 // pm2 and Fly.io stop a process with SIGINT.
 const SIGNALS = ['SIGTERM', 'SIGINT']
+/** The time between two looks at the running jobs, and after the last one for the process to end by itself. */
+const JOB_INTERVAL = 10
+const RETURN_TIME = 500
 /** The open nodes that are ephemeral or have an archive. */
 const replicas = new Set()
 let isPrepared = false
 
-/** Called before such a node opens. Worker threads get no signals, so the addon closes their nodes. */
+/** Called before such a node opens, or a worker starts. Worker threads get no signals, so the addon closes their nodes. */
 function prepare() {
   if (isPrepared) return
   isPrepared = true
@@ -33,8 +37,13 @@ async function terminate(signal) {
   // A handler of the application may only close its server, and expect the process to end.
   for (const node of replicas) node.unref()
   if (hasOwnHandler(signal)) return
-  await stopWorkers(signal)
+  await Promise.all([stopWorkers(signal), awaitJobs()])
   process.exit(128 + constants.signals[signal])
+}
+
+async function awaitJobs() {
+  while (native.areWorkersFinishing()) await sleep(JOB_INTERVAL)
+  if (native.wereWorkersStopped()) await sleep(RETURN_TIME, undefined, { ref: false })
 }
 
 // Marks the listeners of all copies of this package.

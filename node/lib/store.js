@@ -5,7 +5,7 @@
 const fs = require('node:fs/promises')
 const { ClusterAdmin, metrics } = require('./admin.js')
 const { Bucket, INTERNAL } = require('./bucket.js')
-const { bytes, codecNamed, typeName } = require('./codec.js')
+const { bytes, codecOf, typeName } = require('./codec.js')
 const { IoError, invalid } = require('./errors.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
@@ -31,7 +31,7 @@ class Store extends Bucket {
       throw invalid(`resolve must be a function of the siblings, not ${typeName(resolve)}`)
     }
     const opened = bucketOf(this.#native, name, resolve !== undefined)
-    return new Bucket(INTERNAL, opened, name, { codec: codecNamed(o.codec), resolve })
+    return new Bucket(INTERNAL, opened, name, { codec: codecOf(o.codec), resolve })
   }
 
   metrics() {

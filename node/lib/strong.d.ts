@@ -33,7 +33,7 @@ export interface Transaction<V = Buffer> {
   put(key: Bytes, value: Input<V>, o?: { ttl?: number | undefined }): void
   delete(key: Bytes): void
   /** Adds a job to a queue, whose name needs the `{tag}` of the transaction. */
-  push(queue: Bytes, value: Input<V>, o?: { delay?: number | undefined }): void
+  push(queue: Bytes, value: Input<V>, o?: { delay?: number | undefined; traceparent?: string | undefined }): void
 }
 
 export interface LockOptions extends Abortable {

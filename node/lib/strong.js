@@ -61,15 +61,20 @@ class Transaction {
 
   push(queue, value, o = {}) {
     this.#check()
-    checkNames(o, ['delay'])
+    checkNames(o, ['delay', 'traceparent'])
     const delay = milliseconds('delay', o.delay) ?? 0
     const [checked, encoded] = [checkBytes('the name of a queue', queue), this.#codec.encode(value)]
-    now(() => this.#native.push(checked, encoded, delay))
+    now(() => this.#native.push(checked, encoded, delay, traceparentOf(o)))
   }
 
   #check() {
     if (this.#ended) throw invalid('this run of the transaction has ended: its function must await everything that it starts')
   }
+}
+
+function traceparentOf({ traceparent }) {
+  if (traceparent !== undefined && typeof traceparent !== 'string') throw invalid('traceparent must be a string')
+  return traceparent
 }
 
 class Lock {
@@ -98,7 +103,7 @@ class Lock {
   }
 }
 
-/** Runs `fn` with a lock or a claim, and then `end`. Releases it if `fn` throws. */
+/** Runs `fn` with a lock, and then `end`. Releases it if `fn` throws. */
 async function holding(held, fn, end) {
   let result
   try {
@@ -112,4 +117,4 @@ async function holding(held, fn, end) {
   return result
 }
 
-module.exports = { Transaction, Lock, holding, dispose, asyncDispose }
+module.exports = { Transaction, Lock, holding, traceparentOf, dispose, asyncDispose }

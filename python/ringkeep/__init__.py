@@ -32,6 +32,7 @@ from ._ringkeep import (
 from ._types import (
     BucketKind,
     Change,
+    Codec,
     Config,
     ConnectOptions,
     Consistency,
@@ -79,6 +80,7 @@ __all__ = [
     "Client",
     "ClusterAdmin",
     "ClusterEvent",
+    "Codec",
     "ConnectOptions",
     "Consistency",
     "Context",

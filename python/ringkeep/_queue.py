@@ -1,44 +1,22 @@
-"""Queues of jobs for the asyncio API, and the loops over jobs for both APIs."""
+"""Queues of jobs for the asyncio API, and the list of dead jobs for both APIs."""
 
 # A native method that returns None by its stub may return a `Pending` here.
 # mypy: disable-error-code="func-returns-value"
 
 from __future__ import annotations
 
-import signal
-import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
-from . import _ringkeep
+from . import _replica, _ringkeep
 from ._pending import settled
 from ._strong import mark_repeated
 from ._types import DeadJob, QueueStats, Seconds
 from .errors import Closed, Error
 
 T = TypeVar("T")
-
-#: A wait without an end, in seconds.
-_FOREVER = 100 * 365 * 86400
-
-
-def is_stop(error: BaseException, /) -> bool:
-    """Whether an exception means that the worker was told to stop, and not that its job has failed."""
-    if isinstance(error, SystemExit):
-        return error.code in (None, 0, 128 + signal.SIGINT, 128 + signal.SIGTERM)
-    asyncio = sys.modules.get("asyncio")
-    return isinstance(error, KeyboardInterrupt) or asyncio is not None and isinstance(error, asyncio.CancelledError)
-
-
-def jobs(queue: _ringkeep.Queue[T], lease: Seconds, wait: Seconds | None, /) -> Iterator[_ringkeep.Claim[T]]:
-    """Claims one job after the other."""
-    with suppress(Closed):
-        while job := queue.claim(lease=lease, wait=_FOREVER if wait is None else wait):
-            job._join_loop()
-            with job:
-                yield job
 
 
 def dead_jobs(queue: _ringkeep.Queue[T], /) -> Iterator[DeadJob[T]]:
@@ -58,11 +36,18 @@ class Queue(Generic[T]):
         self._native = native
 
     async def push(
-        self, value: T | str, /, *, delay: Seconds = 0, timeout: Seconds | None = None, retry: str | None = None
+        self,
+        value: T | str,
+        /,
+        *,
+        delay: Seconds = 0,
+        traceparent: str | None = None,
+        timeout: Seconds | None = None,
+        retry: str | None = None,
     ) -> str:
         """Adds a job, which can be claimed after `delay` seconds. Returns its id."""
         try:
-            outcome = self._native.push(value, delay=delay, timeout=timeout, retry=retry)
+            outcome = self._native.push(value, delay=delay, traceparent=traceparent, timeout=timeout, retry=retry)
         except Error as error:
             mark_repeated(error, retry)
             raise
@@ -77,17 +62,42 @@ class Queue(Generic[T]):
         native = await settled(self._native.claim(lease=lease, wait=wait))
         return None if native is None else Claim(native)
 
-    async def jobs(self, *, lease: Seconds = 30, wait: Seconds | None = None) -> AsyncIterator[Claim[T]]:
-        """Yields the jobs for a worker's loop, each to be used in `async with`. At the latest, a job is done when the
-        loop goes on.
+    async def work(
+        self,
+        handler: Callable[[Claim[T]], object],
+        /,
+        *,
+        concurrency: int = 8,
+        lease: Seconds = 30,
+        wait: Seconds | None = None,
+    ) -> None:
+        """Awaits `handler` with each job, up to `concurrency` at once. A plain function runs in a thread. The job is done
+        if the handler returns, and fails if it raises.
 
-        The loop outlasts outages. It ends when the store closes, or if there is no job for `wait` seconds.
+        The worker outlasts outages. It stops at `close`, at SIGTERM, when it is cancelled, or if there is no job for
+        `wait` seconds. This call ends once its running jobs have ended.
         """
+        from ._aio_worker import Worker
+
+        await Worker(self, handler, concurrency, lease).run(wait)
+
+    async def jobs(self, *, lease: Seconds = 30, wait: Seconds | None = None) -> AsyncIterator[Claim[T]]:
+        """Yields the jobs for a loop of your own, which stops as `work` does. Use each in `async with`, or it is not done."""
+        _replica.handle_sigterm()
         with suppress(Closed):
-            while job := await self.claim(lease=lease, wait=_FOREVER if wait is None else wait):
-                job._native._join_loop()
-                async with job:
+            while job := await self._next(lease, wait):
+                # A job that nobody has looked at would return at once, and for ever.
+                _ = job.id
+                try:
                     yield job
+                except GeneratorExit:
+                    await job._leave_loop()
+                    raise
+                del job
+
+    async def _next(self, lease: Seconds, wait: Seconds | None) -> Claim[T] | None:
+        native = await settled(self._native._next(lease, wait))
+        return None if native is None else Claim(native)
 
     async def stats(self) -> QueueStats:
         """Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready."""
@@ -111,9 +121,9 @@ class Queue(Generic[T]):
 
 
 class Claim(Generic[T]):
-    """A job that this process works on. At the end of `async with` it is done; an exception gives it back.
+    """A job that this process works on. At the end of `async with` it is done; an exception fails it.
 
-    The lease is renewed in the background. Deleting this object before `done` gives the job back, too.
+    The lease is renewed in the background. Deleting this object before its end fails the job, too.
     """
 
     __slots__ = ("_native",)
@@ -136,6 +146,16 @@ class Claim(Generic[T]):
         """How often the job was claimed. It is 1 the first time."""
         return self._native.attempts
 
+    @property
+    def error(self) -> str | None:
+        """The error with which the job has last failed."""
+        return self._native.error
+
+    @property
+    def traceparent(self) -> str | None:
+        """The `traceparent` of its push."""
+        return self._native.traceparent
+
     def check(self) -> None:
         """Raises ConditionFailed if the lease is lost, so that another worker may have the job."""
         self._native.check()
@@ -143,15 +163,23 @@ class Claim(Generic[T]):
     async def done(self) -> None:
         """Removes the job from the queue. Raises ConditionFailed if the lease was lost.
 
-        Only the first call of `done` or `release` counts.
+        Ending a job twice raises InvalidArgument.
         """
         return await settled(self._native.done())
+
+    async def fail(self, error: BaseException | str, /) -> None:
+        """Gives the job back with this error, to be claimed again after its backoff. After its last attempt, it is dead."""
+        return await settled(self._native.fail(error))
 
     async def release(self, delay: Seconds = 0) -> None:
         """Gives the job back, to be claimed again after `delay` seconds. After its last attempt, it is dead."""
         return await settled(self._native.release(delay))
 
+    async def _leave_loop(self) -> None:
+        await settled(self._native._leave_loop())
+
     async def __aenter__(self) -> Self:
+        self._native.__enter__()
         return self
 
     async def __aexit__(

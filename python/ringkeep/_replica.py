@@ -1,4 +1,4 @@
-"""Prepares the process of a node that is ephemeral or has an archive, to save its data at SIGTERM and log its losses.
+"""Prepares a process for SIGTERM: its workers finish their jobs, and its nodes hand over or archive their data.
 
 This is the only place where Ringkeep changes the state of its process. See decision 0061.
 """
@@ -6,8 +6,10 @@ This is the only place where Ringkeep changes the state of its process. See deci
 from __future__ import annotations
 
 import _thread
+import atexit
 import collections
 import contextlib
+import enum
 import glob
 import logging
 import os
@@ -25,6 +27,10 @@ from . import _exit, _log, _ringkeep, _signals
 _TERMINATED = 128 + signal.SIGTERM
 #: The seconds after SIGTERM in which the application may unwind. The handover needs the rest of the grace period.
 _UNWIND_TIME = 3.0
+#: The seconds after its last job in which a process may end by itself.
+_RETURN_TIME = 0.5
+#: The seconds between two looks at the running jobs.
+_JOB_INTERVAL = 0.01
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
 _WATCHER = "ringkeep-sigterm"
@@ -33,9 +39,26 @@ _CLOSER = "ringkeep-exit"
 _forking = threading.local()
 
 
+class _Phase(enum.Enum):
+    RUNNING = enum.auto()
+    FINISHING_JOBS = enum.auto()
+    EXITING = enum.auto()
+
+
+_phase = _Phase.RUNNING
+
+
 def prepare() -> None:
-    """Called before such a node opens."""
+    """Called before a node opens that is ephemeral or has an archive."""
     _log.log_deployment()
+    handle_sigterm()
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing is not None and multiprocessing.parent_process() is not None:
+        _close_with_worker()
+
+
+def handle_sigterm() -> None:
+    """Called before such a node opens, or a worker starts. A handler of the application stays."""
     if sys.modules.keys() & {"uvicorn", "gunicorn", "celery"}:
         _start_watching()
     handler = signal.getsignal(signal.SIGTERM)
@@ -45,9 +68,19 @@ def prepare() -> None:
         _install_handler()
     if signal.getsignal(signal.SIGINT) == signal.SIG_DFL:
         _ringkeep.close_at_sigterm()
-    multiprocessing = sys.modules.get("multiprocessing")
-    if multiprocessing is not None and multiprocessing.parent_process() is not None:
-        _close_with_worker()
+
+
+def is_exit_due() -> bool:
+    """Whether SIGTERM has come, and the running jobs have had their time."""
+    return _phase is _Phase.EXITING
+
+
+@atexit.register
+def _await_jobs() -> None:
+    if _is_stopping():
+        _ringkeep.stop_workers()
+    while _ringkeep.are_workers_finishing():
+        time.sleep(_JOB_INTERVAL)
 
 
 def _close_with_worker(_owner: object = None) -> None:
@@ -136,17 +169,36 @@ def _sockets(process: int) -> set[str]:
 
 
 def _terminate(_number: int, _frame: FrameType | None) -> None:
-    if _exit.is_ending:
+    global _phase
+    if _exit.is_ending or _phase is _Phase.FINISHING_JOBS:
         return
-    _ringkeep.begin_termination()
+    has_workers = _ringkeep.begin_termination()
     if not threading.main_thread().is_alive():
         # Python waits for the other threads, and allows no new one.
+        _await_jobs()
         _end_now()
+    if has_workers and _phase is _Phase.RUNNING:
+        _phase = _Phase.FINISHING_JOBS
+        _thread.start_new_thread(_terminate_after_jobs, ())
+        return
     # If a handler of the application has called this one, it may have begun a longer drain.
     if signal.getsignal(signal.SIGTERM) is _terminate:
         # `Thread.start` waits, which the hub of gevent cannot do.
         _thread.start_new_thread(_end_after_unwinding, ())
     raise SystemExit(_TERMINATED)
+
+
+def _terminate_after_jobs() -> None:
+    global _phase
+    _await_jobs()
+    time.sleep(_RETURN_TIME)
+    _phase = _Phase.EXITING
+    if _exit.is_ending:
+        return
+    if sys.platform == "win32":
+        _thread.interrupt_main(signal.SIGTERM)
+    else:
+        os.kill(os.getpid(), signal.SIGTERM)
 
 
 def _end_after_unwinding() -> None:
@@ -186,6 +238,8 @@ def _unblock_after_fork() -> None:
 
 
 def _reset_in_child() -> None:
+    global _phase
+    _phase = _Phase.RUNNING
     if signal.getsignal(signal.SIGTERM) is _terminate:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
     # A worker that has inherited the store may take the node over.

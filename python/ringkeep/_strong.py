@@ -46,10 +46,10 @@ class Transaction(Generic[T]):
         self._check()
         self._native.delete(key)
 
-    def push(self, queue: Key, value: T | str, /, *, delay: Seconds = 0) -> None:
+    def push(self, queue: Key, value: T | str, /, *, delay: Seconds = 0, traceparent: str | None = None) -> None:
         """Adds a job to a queue at the end of the transaction. The name of the queue needs the same `{tag}`."""
         self._check()
-        self._native.push(queue, value, delay=delay)
+        self._native.push(queue, value, delay=delay, traceparent=traceparent)
 
     def __setitem__(self, key: Key, value: T | str, /) -> None:
         self.put(key, value)

@@ -1,9 +1,9 @@
 """Types used in signatures: keys, values, consistency levels, options and settings."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeAlias, TypedDict, TypeVar
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
@@ -29,6 +29,21 @@ PathLike: TypeAlias = str | os.PathLike[str]
 Seconds: TypeAlias = float | timedelta
 
 _T = TypeVar("_T")
+
+
+class Codec(Protocol[_T]):
+    """Converts the values of a bucket to and from your own type. A tuple of both functions serves, too."""
+
+    def encode(self, value: _T, /) -> Value:
+        """Returns the bytes or the text to store."""
+        ...
+
+    def decode(self, data: bytes, /) -> _T:
+        """Returns the value of stored bytes."""
+        ...
+
+
+OwnCodec: TypeAlias = Codec[_T] | tuple[Callable[[_T], Value], Callable[[bytes], _T]]
 
 
 class Change(NamedTuple, Generic[_T]):
@@ -65,6 +80,8 @@ class DeadJob(NamedTuple, Generic[_T]):
     id: str
     value: _T
     attempts: int
+    #: The reason for its last failure. None if it was only released.
+    error: str | None
 
 
 class ReadOptions(TypedDict, total=False):

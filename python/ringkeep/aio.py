@@ -51,6 +51,7 @@ __all__ = [
 
 T = TypeVar("T")
 R = TypeVar("R")
+K = TypeVar("K", bound=Key)
 
 
 class Bucket(Generic[T]):
@@ -335,12 +336,13 @@ class Bucket(Generic[T]):
             with suppress(Error):
                 await settled(found.release())
 
-    def queue(self, name: Key, /, *, max_attempts: int = 5) -> Queue[T]:
+    def queue(self, name: Key, /, *, max_attempts: int = 5, backoff: Seconds = 4) -> Queue[T]:
         """Returns the queue of jobs with this name. It needs no creation. Only in strong buckets.
 
-        A job that was claimed `max_attempts` times and not done moves to the dead jobs.
+        A job that was claimed `max_attempts` times and not done moves to the dead jobs. After its first failure, it
+        waits up to `backoff` seconds, and then four times as long each time.
         """
-        return Queue(self._native.queue(name, max_attempts=max_attempts))
+        return Queue(self._native.queue(name, max_attempts=max_attempts, backoff=backoff))
 
     def watch(
         self, key: Key | None = None, /, *, prefix: Key | None = None, timeout: Seconds | None = None
@@ -377,13 +379,13 @@ class Bucket(Generic[T]):
             Mirror, lambda: self._native.mirror(prefix=prefix, max_age=max_age, max_bytes=max_bytes, timeout=timeout)
         )
 
-    async def get_many(self, keys: Iterable[Key], /, **options: Unpack[ReadOptions]) -> dict[Key, T]:
+    async def get_many(self, keys: Iterable[K], /, **options: Unpack[ReadOptions]) -> dict[K, T]:
         """Returns the values of all keys that exist. Raises PartialFailure with the keys that failed."""
         return await settled(self._native.get_many(keys, **options))
 
     async def put_many(
         self,
-        items: Mapping[Key, T] | Iterable[tuple[Key, T]] | AsyncIterable[tuple[Key, T]],
+        items: Mapping[K, T | str] | Iterable[tuple[Key, T | str]] | AsyncIterable[tuple[Key, T | str]],
         /,
         **options: Unpack[WriteOptions],
     ) -> None:
@@ -525,11 +527,15 @@ class Store(Bucket[bytes]):
     def bucket(
         self, name: str, *, codec: Literal["json"], resolve: Callable[[Sequence[Any]], Any] | None = None
     ) -> Bucket[Any]: ...
+    @overload
+    def bucket(
+        self, name: str, *, codec: _types.OwnCodec[R], resolve: Callable[[Sequence[R]], R] | None = None
+    ) -> Bucket[R]: ...
     def bucket(
         self,
         name: str,
         *,
-        codec: Literal["bytes", "utf8", "json"] = "bytes",
+        codec: Literal["bytes", "utf8", "json"] | _types.OwnCodec[Any] = "bytes",
         resolve: Callable[[Sequence[Any]], Any] | None = None,
     ) -> Bucket[Any]:
         """Returns a bucket by name. Operations fail if it does not exist.

@@ -1,4 +1,6 @@
-"""Makes each call an OpenTelemetry span, by the conventions for databases. Needs `ringkeep[opentelemetry]`.
+"""Makes each call an OpenTelemetry span, by the conventions for databases and messaging.
+
+Needs `ringkeep[opentelemetry]`.
 
     from ringkeep.opentelemetry import traced
 
@@ -14,9 +16,21 @@ from dataclasses import dataclass, replace
 from inspect import iscoroutinefunction
 from typing import Any, Self, TypeVar, cast
 
-from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer, TracerProvider, get_tracer
+from opentelemetry.context import Context, attach, detach
+from opentelemetry.trace import (
+    Link,
+    Span,
+    SpanKind,
+    StatusCode,
+    Tracer,
+    TracerProvider,
+    get_current_span,
+    get_tracer,
+    set_span_in_context,
+)
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from . import Bucket, __version__, _queue, aio
+from . import Bucket, __version__, _worker, aio
 from ._types import Key, Seconds
 from .errors import Error
 
@@ -26,8 +40,17 @@ B = TypeVar("B", bound=Bucket[Any] | aio.Bucket[Any])
 
 #: These methods have no span. All other public ones do, so a new operation needs no change here.
 _UNTRACED = {"check", "close", "metrics", "ready"}
-#: The operations that return a lock or a job, and the prefix of its own operations.
-_HELD = {"lock": "lock.", "queue.claim": "job."}
+#: The names and types of the operations on queues, by the conventions for messaging.
+_MESSAGING = {
+    "queue.push": ("send", "send"),
+    "queue.claim": ("claim", "receive"),
+    "job.process": ("process", "process"),
+    "job.done": ("done", "settle"),
+    "job.fail": ("fail", "settle"),
+    "job.release": ("release", "settle"),
+}
+_KINDS = {"send": SpanKind.PRODUCER, "process": SpanKind.CONSUMER}
+_W3C = TraceContextTextMapPropagator()
 _ABSENT: Any = object()
 
 
@@ -46,10 +69,11 @@ def traced(store: B, /, *, tracer_provider: TracerProvider | None = None, keys: 
 
 
 class _Call:
-    """The span of one call. Only its first end counts."""
+    """The span of one call. Only its first end counts. Within `with`, it is the parent of other spans."""
 
     def __init__(self, span: Span | None) -> None:
         self._span = span
+        self._token: Any = None
 
     def end(self, error: BaseException | None = None) -> None:
         span = self._span
@@ -65,31 +89,67 @@ class _Call:
         span.end()
 
     def __enter__(self) -> None:
-        pass
+        if self._span is not None:
+            self._token = attach(set_span_in_context(self._span))
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if self._token is not None:
+            detach(self._token)
+            self._token = None
         self.end(error)
+
+
+def _text(key: object) -> str:
+    if isinstance(key, str):
+        # Exporters fail on lone surrogates.
+        key = key.encode(errors="backslashreplace")
+    return key.decode(errors="backslashreplace") if isinstance(key, (bytes, bytearray)) else ""
+
+
+def _with_trace(options: dict[str, Any]) -> dict[str, Any]:
+    """Adds the current span to the options of a push."""
+    headers: dict[str, str] = {}
+    _W3C.inject(headers)
+    return {"traceparent": headers.get("traceparent"), **options}
 
 
 @dataclass(frozen=True)
 class _Scope:
-    """Starts the spans of a bucket. A queue, a lock and a job keep the `key` of the call that returned them."""
+    """Starts the spans of a bucket. A lock keeps the `key` of the call that returned it."""
 
     tracer: Tracer
     bucket: str
     keys: bool
     key: str | None = None
+    queue: str | None = None
+    #: The id and the `traceparent` of a job.
+    job: tuple[str, str | None] | None = None
 
     def with_key(self, arguments: tuple[Any, ...]) -> _Scope:
         if not self.keys or self.key is not None:
             return self
-        key = arguments[0] if arguments else None
-        if isinstance(key, str):
-            # Exporters fail on lone surrogates.
-            key = key.encode(errors="backslashreplace")
-        return replace(self, key=key.decode(errors="backslashreplace") if isinstance(key, (bytes, bytearray)) else "")
+        return replace(self, key=_text(arguments[0] if arguments else None))
+
+    def start_messaging(self, operation: str, parent: Context | None = None) -> _Call:
+        name, type = _MESSAGING[operation]
+        attributes = {
+            "messaging.system": "ringkeep",
+            "messaging.destination.name": self.queue or "",
+            "messaging.operation.name": name,
+            "messaging.operation.type": type,
+            "db.collection.name": self.bucket,
+        }
+        links = []
+        if self.job is not None:
+            attributes["messaging.message.id"], traceparent = self.job
+            origin = get_current_span(_W3C.extract({"traceparent": traceparent or ""})).get_span_context()
+            links = [Link(origin)] if origin.is_valid else []
+        kind = _KINDS.get(type, SpanKind.CLIENT)
+        return _Call(self.tracer.start_span(f"{name} {self.queue}", parent, kind, attributes, links))
 
     def start(self, operation: str) -> _Call:
+        if operation in _MESSAGING:
+            return self.start_messaging(operation)
         attributes = {"db.system.name": "ringkeep", "db.collection.name": self.bucket, "db.operation.name": operation}
         if self.key:
             attributes["db.query.text"] = f"{operation} {self.key}"
@@ -101,18 +161,29 @@ class _Scope:
         def call(*arguments: Any, **options: Any) -> Any:
             scope = self.with_key(arguments)
             with scope.start(operation):
-                return scope.view(operation, method(*arguments, **options))
+                return scope.view(operation, scope.call(operation, method, arguments, options))
 
         async def call_async(*arguments: Any, **options: Any) -> Any:
             scope = self.with_key(arguments)
             with scope.start(operation):
-                return scope.view(operation, await method(*arguments, **options))
+                return scope.view(operation, await scope.call(operation, method, arguments, options))
 
         return call_async if iscoroutinefunction(method) else call
 
+    def call(self, operation: str, method: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        if operation == "queue.push":
+            options = _with_trace(options)
+        if operation == "transaction" and arguments and callable(function := arguments[0]):
+            arguments = (lambda transaction: function(_Transaction(transaction, self)), *arguments[1:])
+        return method(*arguments, **options)
+
     def view(self, operation: str, result: Any) -> Any:
-        if operation in _HELD and result is not None:
-            return _Held(result, self, _HELD[operation])
+        if operation == "queue.push":
+            get_current_span().set_attribute("messaging.message.id", result)
+        if operation == "queue.claim" and result is not None:
+            return _Job(result, self, None)
+        if operation == "lock":
+            return _Held(result, self)
         return result
 
     def iterate(self, operation: str, method: Callable[..., Any], /, **options: Any) -> Any:
@@ -181,7 +252,9 @@ class _Bucket(_Block):
         return type(self)(bucket, replace(self._scope, bucket=bucket.name))
 
     def queue(self, name: Key, /, **options: Any) -> Any:
-        return _Queue(self._target.queue(name, **options), self._scope.with_key((name,)))
+        queue = self._target.queue(name, **options)
+        view = _AioQueue if isinstance(queue, aio.Queue) else _SyncQueue
+        return view(queue, replace(self._scope.with_key((name,)), queue=_text(name)))
 
     def scan(self, **options: Any) -> Any:
         return self._scope.iterate("scan", self._target.scan, **options)
@@ -231,39 +304,111 @@ class _AioBucket(_Bucket):
         return self._scope.iterate("scan", self._target.__aiter__)
 
 
-class _Queue(_View):
-    _prefix = "queue."
+class _Transaction(_View):
+    """Its steps have no spans. Its jobs carry the span of the whole transaction."""
 
-    def jobs(self, *, lease: Seconds = 30, wait: Seconds | None = None) -> Any:
-        # A worker's loop never ends, so it runs on this view, where each claim has a span.
-        view: Any = self
-        if isinstance(self._target, aio.Queue):
-            return aio.Queue.jobs(view, lease=lease, wait=wait)
-        return _queue.jobs(view, lease, wait)
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_target"), name)
+
+    def push(self, *arguments: Any, **options: Any) -> None:
+        self._target.push(*arguments, **_with_trace(options))
+
+    def __getitem__(self, key: Key) -> Any:
+        return self._target[key]
+
+    def __setitem__(self, key: Key, value: Any) -> None:
+        self._target[key] = value
+
+    def __delitem__(self, key: Key) -> None:
+        del self._target[key]
+
+
+class _Queue(_View):
+    """A worker and its waits have no span. It runs on this view, where each job begins a trace."""
+
+    _prefix = "queue."
 
     def dead(self) -> Any:
         return self._scope.iterate("queue.dead", self._target.dead)
+
+    def _in_loop(self, job: Any) -> Any:
+        return job and _Job(job, self._scope, Context())
+
+
+class _SyncQueue(_Queue):
+    work = _worker.work
+    jobs = _worker.jobs
+
+    def _next(self, lease: Seconds, wait: Seconds | None) -> Any:
+        return self._in_loop(self._target._next(lease, wait))
+
+
+class _AioQueue(_Queue):
+    work = aio.Queue.work
+    jobs = aio.Queue.jobs
+
+    async def _next(self, lease: Seconds, wait: Seconds | None) -> Any:
+        return self._in_loop(await self._target._next(lease, wait))
 
 
 class _Held(_Block):
     """A lock or a job. The end of a block has a span, unless the lock or the job has ended before."""
 
-    def __init__(self, target: Any, scope: _Scope, prefix: str) -> None:
-        super().__init__(target, scope)
-        self._prefix = prefix
-        self._has_ended = False
+    _prefix = "lock."
+    _has_ended = False
 
     def __getattr__(self, name: str) -> Any:
-        if name in ("done", "release"):
+        if name in ("done", "fail", "release"):
             self._has_ended = True
         return super().__getattr__(name)
+
+    def _ending(self, error: BaseException | None) -> str:
+        return "release"
 
     def _end_block(self, error: BaseException | None) -> _Call:
         if self._has_ended:
             return _Call(None)
         self._has_ended = True
-        is_done = self._prefix == "job." and error is None
-        return self._scope.start("job.done" if is_done else f"{self._prefix}release")
+        return self._scope.start(self._prefix + self._ending(error))
+
+
+class _Job(_Held):
+    """Its block is a span that links to the push."""
+
+    _prefix = "job."
+
+    def __init__(self, target: Any, scope: _Scope, parent: Context | None) -> None:
+        super().__init__(target, replace(scope, job=(target.id, target.traceparent)))
+        self._parent = parent
+        self._blocks: list[_Call] = []
+
+    def _ending(self, error: BaseException | None) -> str:
+        if error is None:
+            return "done"
+        return "release" if _worker.is_stop(error) else "fail"
+
+    def _begin(self) -> Self:
+        self._blocks.append(self._scope.start_messaging("job.process", self._parent))
+        self._blocks[-1].__enter__()
+        return self
+
+    def __enter__(self) -> Self:
+        return super().__enter__()._begin()
+
+    async def __aenter__(self) -> Self:
+        return (await super().__aenter__())._begin()
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        try:
+            super().__exit__(kind, error, trace)
+        finally:
+            self._blocks.pop().__exit__(kind, error, trace)
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        try:
+            await super().__aexit__(kind, error, trace)
+        finally:
+            self._blocks.pop().__exit__(kind, error, trace)
 
 
 class _Iterator(_Block):

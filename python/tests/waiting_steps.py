@@ -27,7 +27,7 @@ class WaitingSteps:
     handles: dict[str, Any]
 
     def queue(self, step: Step) -> Any:
-        return self.bucket(step).queue(step["queue"], **keywords(step, "max_attempts"))
+        return self.bucket(step).queue(step["queue"], **keywords(step, "max_attempts", "backoff"))
 
     def op_get_or_set(self, step: Step) -> Any:
         call = self.bucket(step).get_or_set(step["key"], lambda: octets(step["value"]), **keywords(step, "ttl"))
@@ -46,13 +46,16 @@ class WaitingSteps:
         if claim is None:
             return ABSENT
         self.handles[step["as"]] = claim
-        return {"value": claim.value, "attempts": claim.attempts}
+        return {"value": claim.value, "attempts": claim.attempts, "error": claim.error}
 
     def op_check_claim(self, step: Step) -> None:
         self.handles[step["claim"]].check()
 
     def op_done(self, step: Step) -> None:
         self.flavour.done(self.handles[step["claim"]].done())
+
+    def op_fail_job(self, step: Step) -> None:
+        self.flavour.done(self.handles[step["claim"]].fail(step["value"]))
 
     def op_give_back(self, step: Step) -> None:
         self.flavour.done(self.handles[step["claim"]].release(**keywords(step, "delay")))

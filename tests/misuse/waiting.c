@@ -30,8 +30,8 @@ static rk_status completed(rk_queue *q, outcome *o) {
   return o->calls == 1 ? o->status : RK_INTERNAL;
 }
 
-static rk_status count_dead(void *user, rk_bytes id, rk_bytes value, uint64_t attempts) {
-  *(int *)user += id.len > 0 && is(value, "k") && attempts == 1;
+static rk_status count_dead(void *user, rk_bytes id, rk_bytes value, uint64_t attempts, rk_bytes error) {
+  *(int *)user += id.len > 0 && is(value, "k") && attempts == 1 && error.len == 0;
   return RK_OK;
 }
 
@@ -49,9 +49,11 @@ void nulls_in_queues_feeds_and_mirrors_are_refused(void) {
   REFUSED(rk_semaphore(NULL, KEY, 2, -1, -1, &l, &err));
   REFUSED(rk_push(NULL, KEY, KEY, 0, NULL, NULL, &err));
   REFUSED(rk_transaction_push(NULL, KEY, KEY, 0, &err));
-  REFUSED(rk_claim(NULL, KEY, -1, -1, -1, &c, &err));
+  REFUSED(rk_claim(NULL, KEY, -1, -1, -1, 0, &c, &err));
   REFUSED(rk_claim_check(NULL, &err));
   REFUSED(rk_claim_done(NULL, &err));
+  REFUSED(rk_claim_fail(NULL, KEY, &err));
+  HOLDS(rk_claim_error(NULL).len == 0);
   REFUSED(rk_claim_release(NULL, 0, &err));
   REFUSED(rk_count_jobs(NULL, KEY, &counts, &err));
   REFUSED(rk_dead_jobs(NULL, KEY, count_dead, NULL, &err));
@@ -71,7 +73,7 @@ void nulls_in_queues_feeds_and_mirrors_are_refused(void) {
   REFUSED(rk_mirror_age(NULL, &age, &err));
   REFUSED(rk_mirror_sync(NULL, -1, &err));
   GIVES(RK_INVALID_ARGUMENT, rk_feed_next_async(NULL, 0, NULL, note, NULL, NULL));
-  GIVES(RK_INVALID_ARGUMENT, rk_claim_async(NULL, KEY, -1, -1, -1, &c, NULL, note, NULL, NULL));
+  GIVES(RK_INVALID_ARGUMENT, rk_claim_async(NULL, KEY, -1, -1, -1, 0, &c, NULL, note, NULL, NULL));
   HOLDS(rk_claim_id(NULL).len == 0 && rk_claim_value(NULL).len == 0 && rk_claim_attempts(NULL) == 0);
   HOLDS(rk_entry_key(NULL).len == 0 && rk_entry_missed(NULL) == 0);
   rk_claim_free(NULL);
@@ -94,10 +96,10 @@ void wrong_arguments_of_waits_change_nothing(void) {
   GIVES(RK_OK, rk_push(b, KEY, KEY, 0, NULL, NULL, &err));
   REFUSED(rk_push(b, KEY, KEY, -2, NULL, NULL, &err));
   REFUSED(rk_push(b, KEY, KEY, INT64_MAX, NULL, NULL, &err));
-  REFUSED(rk_claim(b, KEY, -1, -1, -1, NULL, &err));
-  GIVES(RK_INVALID_ARGUMENT, rk_claim_async(b, KEY, -1, -1, -1, NULL, NULL, note, NULL, NULL));
-  REFUSED(rk_claim(b, KEY, -1, -2, -1, &c, &err));
-  REFUSED(rk_claim(b, KEY, -1, -1, INT64_MAX, &c, &err));
+  REFUSED(rk_claim(b, KEY, -1, -1, -1, 0, NULL, &err));
+  GIVES(RK_INVALID_ARGUMENT, rk_claim_async(b, KEY, -1, -1, -1, 0, NULL, NULL, note, NULL, NULL));
+  REFUSED(rk_claim(b, KEY, -1, -2, -1, 0, &c, &err));
+  REFUSED(rk_claim(b, KEY, -1, -1, INT64_MAX, 0, &c, &err));
   REFUSED(rk_count_jobs(b, KEY, NULL, &err));
   REFUSED(rk_dead_jobs(b, KEY, NULL, NULL, &err));
   REFUSED(rk_semaphore(b, rk_str("l"), 0, -1, -1, &l, &err));
@@ -134,7 +136,7 @@ void a_canceled_wait_loses_nothing(void) {
   GIVES(RK_OK, rk_subscribe(b, KEY, &f, &err));
   GIVES(RK_OK, rk_lock(b, KEY, -1, 0, &held, &err));
   GIVES(RK_OK, rk_feed_next_async(f, -1, q, note, &o, &ops[0]));
-  GIVES(RK_OK, rk_claim_async(b, KEY, -1, WAIT_MS, -1, &c, q, note, &o, &ops[1]));
+  GIVES(RK_OK, rk_claim_async(b, KEY, -1, WAIT_MS, -1, 0, &c, q, note, &o, &ops[1]));
   GIVES(RK_OK, rk_semaphore_async(b, KEY, 1, -1, WAIT_MS, &l, q, note, &o, &ops[2]));
   for (int i = 0; i < 3; i++) {
     rk_op_cancel(ops[i]);
@@ -149,7 +151,7 @@ void a_canceled_wait_loses_nothing(void) {
   GIVES(RK_OK, rk_push_async(b, KEY, rk_str("work"), 0, NULL, q, note, &o, NULL));
   GIVES(RK_OK, completed(q, &o));
   outcome pushed = o;
-  GIVES(RK_OK, rk_claim_async(b, KEY, -1, WAIT_MS, -1, &c, q, note, &o, NULL));
+  GIVES(RK_OK, rk_claim_async(b, KEY, -1, WAIT_MS, -1, 0, &c, q, note, &o, NULL));
   HOLDS(completed(q, &o) == RK_OK && is(rk_claim_value(c), "work") && is(rk_claim_id(c), pushed.value));
   GIVES(RK_OK, rk_semaphore_async(b, KEY, 1, -1, WAIT_MS, &l, q, note, &o, NULL));
   GIVES(RK_OK, rk_lock_release(held, &err));
@@ -174,7 +176,7 @@ void dead_jobs_are_listed_across_pages(void) {
   int dead = 0;
   for (int i = 0; i < 300; i++) {
     GIVES(RK_OK, rk_push(b, KEY, KEY, 0, NULL, NULL, &err));
-    GIVES(RK_OK, rk_claim(b, KEY, -1, WAIT_MS, 1, &c, &err));
+    GIVES(RK_OK, rk_claim(b, KEY, -1, WAIT_MS, 1, 0, &c, &err));
     GIVES(RK_OK, rk_claim_release(c, 0, &err));
     rk_claim_free(c);
   }
@@ -190,7 +192,7 @@ static void *wait_for_ever(void *user) {
   waiter *w = user;
   rk_claim_handle *c = NULL;
   rk_entry *e = NULL;
-  w->status = w->feed ? rk_feed_next(w->feed, -1, &e, NULL) : rk_claim(w->bucket, rk_str("empty"), -1, 3600000, -1, &c, NULL);
+  w->status = w->feed ? rk_feed_next(w->feed, -1, &e, NULL) : rk_claim(w->bucket, rk_str("empty"), -1, 3600000, -1, 0, &c, NULL);
   return NULL;
 }
 
@@ -209,7 +211,7 @@ void a_close_ends_all_waits(void) {
   for (int i = 0; i < 4; i++) pthread_create(&waiters[i].thread, NULL, wait_for_ever, &waiters[i]);
   GIVES(RK_OK, rk_mirror(b, NONE, -1, -1, -1, &m, &err));
   GIVES(RK_OK, rk_push(b, KEY, KEY, 0, NULL, NULL, &err));
-  GIVES(RK_OK, rk_claim(b, KEY, -1, WAIT_MS, -1, &c, &err));
+  GIVES(RK_OK, rk_claim(b, KEY, -1, WAIT_MS, -1, 0, &c, &err));
   rk_feed_close(waiters[0].feed);
   pthread_join(waiters[0].thread, NULL);
   GIVES(RK_END, waiters[0].status);

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use napi_derive::napi;
-use ringkeep_surface::{ClaimHandle, options};
+use ringkeep_surface::{ClaimHandle, JobEnd, options};
 
 use crate::event_loop::ThreadState;
 use crate::guard::guard;
@@ -47,29 +47,67 @@ impl Claim {
         self.thread.reply(0, guard(|| self.claim.check()))
     }
 
-    /// Lets `done` also claim the next job.
+    /// The error with which the job has last failed.
+    #[napi(getter)]
+    pub fn error(&self) -> Option<&str> {
+        self.claim.error()
+    }
+
+    /// The span that has pushed the job.
+    #[napi(getter)]
+    pub fn traceparent(&self) -> Option<&str> {
+        self.claim.traceparent()
+    }
+
+    /// Whether the application has ended the job.
+    #[napi(getter)]
+    pub fn has_ended(&self) -> bool {
+        self.claim.has_ended()
+    }
+
+    /// Notes that the worker's loop ends with this job.
     #[napi]
-    pub fn prefetch_next(&self) {
-        self.claim.prefetch_next();
+    pub fn leave_loop(&self, id: u32) -> i64 {
+        self.thread.start(id, || Ok(self.claim.leave_loop()))
+    }
+
+    /// Gives the job back with an error.
+    #[napi]
+    pub fn fail(&self, id: u32, error: String) -> i64 {
+        self.thread
+            .start(id, || Ok(self.claim.end(JobEnd::Fail(error))))
     }
 
     /// Removes the job from its queue.
     #[napi]
     pub fn done(&self, id: u32) -> i64 {
-        self.thread.start(id, || Ok(self.claim.done()))
+        self.thread.start(id, || Ok(self.claim.end(JobEnd::Done)))
     }
 
     /// Gives the job back without counting the attempt.
     #[napi]
     pub fn stop(&self, id: u32) -> i64 {
-        self.thread.start(id, || Ok(self.claim.stop()))
+        self.thread.start(id, || Ok(self.claim.end(JobEnd::Stop)))
     }
 
     /// Gives the job back.
     #[napi]
     pub fn release(&self, id: u32, delay_ms: f64) -> i64 {
         self.thread.start(id, || {
-            Ok(self.claim.release(options::duration("delay", delay_ms)?))
+            let delay = options::duration("delay", delay_ms)?;
+            Ok(self.claim.end(JobEnd::Release(delay)))
         })
     }
+}
+
+/// Whether the termination of this process has stopped a worker.
+#[napi]
+pub(crate) fn were_workers_stopped() -> bool {
+    ringkeep_surface::workers::were_stopped()
+}
+
+/// Whether a job of such a worker still runs, and has time left.
+#[napi]
+pub(crate) fn are_workers_finishing() -> bool {
+    ringkeep_surface::workers::are_finishing()
 }

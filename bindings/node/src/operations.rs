@@ -238,12 +238,14 @@ pub(crate) fn bucket_push(
     queue: Octets,
     value: Octets,
     delay: Option<f64>,
+    traceparent: Option<String>,
     json: Option<String>,
 ) -> i64 {
     bucket.run(id, || Ok(Operation::Push {
         queue: queue.0,
         value: value.0,
         delay: delay.map(|delay| ringkeep_surface::options::duration("delay", delay)).transpose()?,
+        traceparent,
         options: arguments::write(json, None)?,
     }))
 }
@@ -256,12 +258,33 @@ pub(crate) fn bucket_claim(
     lease: Option<f64>,
     wait: Option<f64>,
     max_attempts: Option<f64>,
+    backoff: Option<f64>,
 ) -> i64 {
     bucket.run(id, || Ok(Operation::Claim {
         queue: queue.0,
         lease: lease.map(|lease| ringkeep_surface::options::duration("lease", lease)).transpose()?,
         wait: wait.map(|wait| ringkeep_surface::options::duration("wait", wait)).transpose()?,
         max_attempts: max_attempts.map(|max_attempts| ringkeep_surface::options::count("max_attempts", max_attempts)).transpose()?,
+        backoff: backoff.map(|backoff| ringkeep_surface::options::duration("backoff", backoff)).transpose()?,
+    }))
+}
+
+#[napi]
+pub(crate) fn bucket_next_job(
+    bucket: &External<Bucket>,
+    id: u32,
+    queue: Octets,
+    lease: Option<f64>,
+    wait: Option<f64>,
+    max_attempts: Option<f64>,
+    backoff: Option<f64>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::NextJob {
+        queue: queue.0,
+        lease: lease.map(|lease| ringkeep_surface::options::duration("lease", lease)).transpose()?,
+        wait: wait.map(|wait| ringkeep_surface::options::duration("wait", wait)).transpose()?,
+        max_attempts: max_attempts.map(|max_attempts| ringkeep_surface::options::count("max_attempts", max_attempts)).transpose()?,
+        backoff: backoff.map(|backoff| ringkeep_surface::options::duration("backoff", backoff)).transpose()?,
     }))
 }
 

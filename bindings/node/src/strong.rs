@@ -67,10 +67,20 @@ impl Transaction {
 
     /// Adds a job to a queue at the commit.
     #[napi]
-    pub fn push(&self, queue: Octets, value: Octets, delay_ms: f64) -> i64 {
+    pub fn push(
+        &self,
+        queue: Octets,
+        value: Octets,
+        delay_ms: f64,
+        traceparent: Option<String>,
+    ) -> i64 {
         let push = || {
-            self.transaction
-                .push(queue.0, value.0, options::duration("delay", delay_ms)?)
+            self.transaction.push(
+                queue.0,
+                value.0,
+                options::duration("delay", delay_ms)?,
+                traceparent,
+            )
         };
         self.thread.reply(0, guard(push))
     }

@@ -51,7 +51,7 @@ impl Bucket {
         Self {
             handle: self.handle.clone(),
             view: View {
-                codec: self.view.codec,
+                codec: self.view.codec.clone(),
                 resolve: None,
             },
             caller: self.caller.clone(),
@@ -122,7 +122,7 @@ impl Bucket {
         )?;
         Ok(Transaction::new(
             handle,
-            self.view.codec,
+            self.view.codec.clone(),
             self.caller.clone(),
         ))
     }
@@ -422,10 +422,17 @@ impl Bucket {
 
     /// Returns the queue of jobs with this name. It needs no creation. Only in strong buckets.
     ///
-    /// A job that was claimed `max_attempts` times and not done moves to the dead jobs.
-    #[pyo3(signature = (name, /, *, max_attempts=None), text_signature = "($self, name, /, *, max_attempts=5)")]
-    fn queue(&self, name: &Object<'_>, max_attempts: Option<&Object<'_>>) -> PyResult<Queue> {
+    /// A job that was claimed `max_attempts` times and not done moves to the dead jobs. After its first failure, it
+    /// waits up to `backoff` seconds, and then four times as long each time.
+    #[pyo3(signature = (name, /, *, max_attempts=None, backoff=None), text_signature = "($self, name, /, *, max_attempts=5, backoff=4)")]
+    fn queue(
+        &self,
+        name: &Object<'_>,
+        max_attempts: Option<&Object<'_>>,
+        backoff: Option<&Object<'_>>,
+    ) -> PyResult<Queue> {
         Ok(Queue {
+            backoff: options::time("backoff", backoff)?,
             bucket: self.plain(),
             name: bytes_of(name, "name")?,
             max_attempts: max_attempts
@@ -516,9 +523,9 @@ impl Bucket {
         };
         self.run_then(py, operation, |py, view, reply| match reply {
             Ok(Reply::Entries(entries)) => {
-                given.dict(py, entries, view.codec, |entry| view.resolved(py, &entry))
+                given.dict(py, entries, &view.codec, |entry| view.resolved(py, &entry))
             }
-            reply => given.dict(py, view.content(py, reply)?, view.codec, |value| {
+            reply => given.dict(py, view.content(py, reply)?, &view.codec, |value| {
                 view.decoded(py, value)
             }),
         })

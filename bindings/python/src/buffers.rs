@@ -1,11 +1,14 @@
 //! Converts keys and values between Python and Rust: `str` as UTF-8, bytes-like objects, and the codecs of
 //! typed buckets.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyMemoryView, PyString};
 
+use crate::call::callback;
 use crate::errors::{invalid, invalid_from};
 
 /// Copies the bytes of a `str` or bytes-like object. `what` names the argument in errors.
@@ -55,15 +58,45 @@ pub(crate) fn frozen_key<'py>(key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, Py
 }
 
 /// The value type of a bucket handle.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Codec {
     Bytes,
     Utf8,
     Json,
+    Custom(Arc<Functions>),
+}
+
+/// The codec of an application. Its exceptions reach the caller unchanged.
+#[derive(Debug)]
+pub(crate) struct Functions {
+    encode: Py<PyAny>,
+    decode: Py<PyAny>,
 }
 
 impl Codec {
-    pub(crate) fn named(py: Python<'_>, name: &str) -> PyResult<Self> {
+    /// Takes a name, a pair of functions, or an object that has them as `encode` and `decode`.
+    pub(crate) fn of(codec: &Bound<'_, PyAny>) -> PyResult<Self> {
+        if let Ok(name) = codec.cast::<PyString>() {
+            return Self::named(codec.py(), name.to_str()?);
+        }
+        let methods = codec
+            .getattr("encode")
+            .and_then(|encode| Ok((encode, codec.getattr("decode")?)));
+        match methods.or_else(|_| codec.extract()) {
+            Ok((encode, decode)) if encode.is_callable() && decode.is_callable() => {
+                Ok(Self::Custom(Arc::new(Functions {
+                    encode: encode.unbind(),
+                    decode: decode.unbind(),
+                })))
+            }
+            _ => Err(invalid(
+                codec.py(),
+                "codec must be \"bytes\", \"utf8\", \"json\", or a pair of the functions encode and decode",
+            )),
+        }
+    }
+
+    fn named(py: Python<'_>, name: &str) -> PyResult<Self> {
         match name {
             "bytes" => Ok(Self::Bytes),
             "utf8" => Ok(Self::Utf8),
@@ -76,7 +109,7 @@ impl Codec {
     }
 
     /// Encodes a value for storage.
-    pub(crate) fn encode(self, value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
+    pub(crate) fn encode(&self, value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
         match self {
             Self::Bytes => bytes_of(value, "value"),
             Self::Utf8 if value.cast::<PyString>().is_ok() => bytes_of(value, "value"),
@@ -88,22 +121,26 @@ impl Codec {
                 ))
             }
             Self::Json => to_json(value),
+            Self::Custom(codec) => bytes_of(
+                &callback(codec.encode.bind(value.py()), value)?,
+                "result of encode",
+            ),
         }
     }
 
     /// Encodes the end of a value, for `append`.
-    pub(crate) fn encode_suffix(self, value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
-        if self == Self::Json {
+    pub(crate) fn encode_suffix(&self, value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
+        if matches!(self, Self::Json | Self::Custom(_)) {
             return Err(invalid(
                 value.py(),
-                "cannot append to a JSON value: use update",
+                "cannot append to a JSON value, or to one with your own codec: use update",
             ));
         }
         self.encode(value)
     }
 
     /// Decodes a stored value.
-    pub(crate) fn decode(self, py: Python<'_>, bytes: &[u8]) -> PyResult<Py<PyAny>> {
+    pub(crate) fn decode(&self, py: Python<'_>, bytes: &[u8]) -> PyResult<Py<PyAny>> {
         match self {
             Self::Bytes => Ok(PyBytes::new(py, bytes).into_any().unbind()),
             Self::Utf8 => match std::str::from_utf8(bytes) {
@@ -116,14 +153,17 @@ impl Codec {
                 )),
             },
             Self::Json => from_json(py, bytes),
+            Self::Custom(codec) => {
+                callback(codec.decode.bind(py), PyBytes::new(py, bytes)).map(Bound::unbind)
+            }
         }
     }
 
-    /// Returns the result of a write that has encoded `value` as `bytes`. A text or a JSON value is not decoded again.
-    pub(crate) fn stored(self, value: &Bound<'_, PyAny>, bytes: &[u8]) -> Py<PyAny> {
+    /// Returns the result of a write that has encoded `value` as `bytes`. It is not decoded again.
+    pub(crate) fn stored(&self, value: &Bound<'_, PyAny>, bytes: &[u8]) -> Py<PyAny> {
         match self {
             Self::Bytes => PyBytes::new(value.py(), bytes).into_any().unbind(),
-            Self::Utf8 | Self::Json => value.clone().unbind(),
+            Self::Utf8 | Self::Json | Self::Custom(_) => value.clone().unbind(),
         }
     }
 }

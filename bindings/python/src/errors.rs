@@ -13,11 +13,11 @@ static MAKE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// Converts an error to an exception.
 pub(crate) fn raise(py: Python<'_>, error: &Error) -> PyErr {
-    raise_decoded(py, error, Codec::Bytes)
+    raise_decoded(py, error, &Codec::Bytes)
 }
 
 /// Like `raise`, for an error that may contain values of a bucket with a codec.
-pub(crate) fn raise_decoded(py: Python<'_>, error: &Error, codec: Codec) -> PyErr {
+pub(crate) fn raise_decoded(py: Python<'_>, error: &Error, codec: &Codec) -> PyErr {
     instance(py, error, codec).map_or_else(|failed| failed, PyErr::from_value)
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn invalid_from(py: Python<'_>, message: impl Into<String>, cause: Py
 pub(crate) fn instance<'py>(
     py: Python<'py>,
     error: &Error,
-    codec: Codec,
+    codec: &Codec,
 ) -> PyResult<Bound<'py, PyAny>> {
     // A value that does not fit the codec must not hide the error.
     let decode = |value: &[u8]| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use ringkeep_surface::sync::Mutex;
-use ringkeep_surface::{Error, ErrorKind, Result, StoreHandle};
+use ringkeep_surface::{Error, ErrorKind, Result, StoreHandle, workers};
 
 /// How long running operations may take at exit. Nodes that save their data have their configured time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,10 +82,23 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
-/// Notes that the process ends because of SIGTERM.
+/// Notes that the process ends because of SIGTERM. Returns whether that has stopped a worker.
 #[pyfunction]
-pub(crate) fn begin_termination() {
+pub(crate) fn begin_termination() -> bool {
     ringkeep_surface::exit::begin_termination();
+    workers::were_stopped()
+}
+
+/// Ends the worker loops of this process.
+#[pyfunction]
+pub(crate) fn stop_workers() {
+    ringkeep_surface::exit::stop_workers();
+}
+
+/// Whether a job of such a worker still runs, and has time left.
+#[pyfunction]
+pub(crate) fn are_workers_finishing() -> bool {
+    workers::are_finishing()
 }
 
 /// Hands over at SIGTERM even if Python is stuck. It runs the handler that `signal.signal` has just installed only in the
@@ -95,6 +108,10 @@ pub(crate) fn watch_sigterm() -> PyResult<()> {
     /// Needs no GIL, which the main thread may hold.
     fn end_unless_python_does() {
         std::thread::park_timeout(SIGTERM_PATIENCE);
+        if workers::were_stopped() {
+            workers::wait();
+            std::thread::park_timeout(SIGTERM_PATIENCE);
+        }
         if check().is_ok() {
             ringkeep_surface::exit::terminate();
         }

@@ -56,7 +56,10 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::errors::redact;
     #[pymodule_export]
-    use crate::exit::{begin_termination, close_all, close_at_sigterm, fail_exit, watch_sigterm};
+    use crate::exit::{
+        are_workers_finishing, begin_termination, close_all, close_at_sigterm, fail_exit,
+        stop_workers, watch_sigterm,
+    };
     #[pymodule_export]
     use crate::feed::Feed;
     #[pymodule_export]

@@ -66,7 +66,7 @@ impl Puts {
     pub(crate) fn new(py: Python<'_>, bucket: &Bucket, options: WriteOptions) -> PyResult<Self> {
         Ok(Self {
             bucket: bucket.handle(py)?.into_owned(),
-            codec: bucket.view.codec,
+            codec: bucket.view.codec.clone(),
             caller: bucket.caller.clone(),
             limit: or_raise(py, bucket.handle(py)?.time_limit(options.timeout))?,
             options,
@@ -108,7 +108,7 @@ impl Puts {
     pub(crate) fn store(&mut self, py: Python<'_>, last: bool) -> PyResult<Py<PyAny>> {
         let Batch { keys, values, .. } = take(&mut self.batch);
         let outcome = Arc::clone(&self.outcome);
-        let codec = self.codec;
+        let codec = self.codec.clone();
         let op = match self.limit.left() {
             Ok(timeout) => {
                 let options = WriteOptions {
@@ -143,7 +143,7 @@ impl Puts {
                     .failed
                     .iter()
                     .any(|(_, error)| error.maybe_applied());
-            Err(partial(py, &outcome.failed, codec, applied, None)?)
+            Err(partial(py, &outcome.failed, &codec, applied, None)?)
         })
     }
 }
@@ -198,7 +198,7 @@ impl Keys {
         self,
         py: Python<'_>,
         found: Vec<Result<T>>,
-        codec: Codec,
+        codec: &Codec,
         decode: impl Fn(T) -> PyResult<Option<Py<PyAny>>>,
     ) -> PyResult<Py<PyAny>> {
         let values = PyDict::new(py);
@@ -223,7 +223,7 @@ impl Keys {
 fn partial(
     py: Python<'_>,
     failed: &[(Bytes, Error)],
-    codec: Codec,
+    codec: &Codec,
     maybe_applied: bool,
     values: Option<&Bound<'_, PyDict>>,
 ) -> PyResult<PyErr> {

@@ -1,16 +1,18 @@
 //! Queues of jobs, and the claim of one job.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use ringkeep_surface::{ClaimHandle, Operation, Reply, Result};
+use pyo3::types::PyDict;
+use ringkeep_surface::{ClaimHandle, JobEnd, Operation, Reply, Result};
 
 use crate::bucket::Bucket;
 use crate::buffers::Codec;
 use crate::call::{Caller, cleaned_up, or_raise, plain};
+use crate::errors::invalid;
 use crate::{Object, options};
 
 /// Jobs that workers claim, the oldest first. Each job is delivered at least once.
@@ -19,19 +21,21 @@ pub(crate) struct Queue {
     pub(crate) bucket: Bucket,
     pub(crate) name: Bytes,
     pub(crate) max_attempts: Option<u64>,
+    pub(crate) backoff: Option<Duration>,
 }
 
 #[pymethods]
 impl Queue {
     /// Adds a job, which can be claimed after `delay` seconds. Returns its id.
     #[pyo3(
-        signature = (value, /, *, delay=None, timeout=None, retry=None),
-        text_signature = "($self, value, /, *, delay=0, timeout=None, retry=None)"
+        signature = (value, /, *, delay=None, traceparent=None, timeout=None, retry=None),
+        text_signature = "($self, value, /, *, delay=0, traceparent=None, timeout=None, retry=None)"
     )]
     fn push(
         &self,
         value: &Object<'_>,
         delay: Option<&Object<'_>>,
+        traceparent: Option<String>,
         timeout: Option<&Object<'_>>,
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
@@ -39,6 +43,7 @@ impl Queue {
             queue: self.name.clone(),
             value: self.bucket.view.codec.encode(value)?,
             delay: options::time("delay", delay)?,
+            traceparent,
             options: options::change(None, timeout, retry)?,
         };
         self.bucket.run(value.py(), operation)
@@ -59,29 +64,54 @@ impl Queue {
             lease: options::time("lease", lease)?,
             wait: options::time("wait", wait)?,
             max_attempts: self.max_attempts,
+            backoff: self.backoff,
         };
-        self.bucket
-            .start(py, operation, |handle, codec, caller| Claim {
-                handle,
-                codec,
-                caller,
-                value: PyOnceLock::new(),
-                is_in_loop: AtomicBool::new(false),
-            })
+        self.start(py, operation)
     }
 
-    /// Yields the jobs for a worker's loop, each to be used in `with`. At the latest, a job is done when the loop goes on.
+    /// Claims the next job of a worker's loop. Returns None if the loop ends.
+    #[pyo3(signature = (lease, wait, /))]
+    fn _next(
+        &self,
+        py: Python<'_>,
+        lease: Option<&Object<'_>>,
+        wait: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let operation = Operation::NextJob {
+            queue: self.name.clone(),
+            lease: options::time("lease", lease)?,
+            wait: options::time("wait", wait)?,
+            max_attempts: self.max_attempts,
+            backoff: self.backoff,
+        };
+        self.start(py, operation)
+    }
+
+    /// Calls `handler` with each job, in up to `concurrency` threads. The job is done if that returns, and fails if it
+    /// raises.
     ///
-    /// The loop outlasts outages. It ends when the store closes, or if there is no job for `wait` seconds.
-    #[pyo3(signature = (*, lease=None, wait=None), text_signature = "($self, *, lease=30, wait=None)")]
-    fn jobs<'py>(
+    /// The worker outlasts outages. It stops at `close` and at SIGTERM, or if there is no job for `wait` seconds.
+    /// This call returns once its running jobs have ended.
+    #[pyo3(signature = (handler, /, **options), text_signature = "($self, handler, /, *, concurrency=8, lease=30, wait=None)")]
+    fn work<'py>(
         slf: &Bound<'py, Self>,
-        lease: Option<&Object<'py>>,
-        wait: Option<&Object<'py>>,
+        handler: &Object<'py>,
+        options: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Object<'py>> {
         slf.py()
-            .import("ringkeep._queue")?
-            .call_method1("jobs", (slf, lease, wait))
+            .import("ringkeep._worker")?
+            .call_method("work", (slf, handler), options)
+    }
+
+    /// Yields the jobs for a loop of your own, which stops as `work` does. Use each in `with`, or it is not done.
+    #[pyo3(signature = (**options), text_signature = "($self, *, lease=30, wait=None)")]
+    fn jobs<'py>(
+        slf: &Bound<'py, Self>,
+        options: Option<&Bound<'py, PyDict>>,
+    ) -> PyResult<Object<'py>> {
+        slf.py()
+            .import("ringkeep._worker")?
+            .call_method("jobs", (slf,), options)
     }
 
     /// Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready.
@@ -113,13 +143,13 @@ impl Queue {
             |py, view, reply| {
                 let mut jobs = Vec::new();
                 for job in view.content::<Vec<Reply>>(py, reply)? {
-                    let (id, value, attempts) = or_raise(py, dead_job(job))?;
+                    let (id, value, attempts, error) = or_raise(py, dead_job(job))?;
                     // A job often dies because its value does not fit the codec.
                     let value = view
                         .codec
                         .decode(py, &value)
                         .or_else(|_| Codec::Bytes.decode(py, &value))?;
-                    jobs.push((id, value, attempts));
+                    jobs.push((id, value, attempts, (!error.is_empty()).then_some(error)));
                 }
                 jobs.into_py_any(py)
             },
@@ -155,23 +185,38 @@ impl Queue {
     }
 }
 
-fn dead_job(record: Reply) -> Result<(String, Bytes, u64)> {
+impl Queue {
+    fn start(&self, py: Python<'_>, claim: Operation) -> PyResult<Py<PyAny>> {
+        let is_in_loop = matches!(claim, Operation::NextJob { .. });
+        self.bucket
+            .start(py, claim, move |handle, codec, caller| Claim {
+                handle,
+                codec,
+                caller,
+                value: PyOnceLock::new(),
+                is_in_loop,
+            })
+    }
+}
+
+fn dead_job(record: Reply) -> Result<(String, Bytes, u64, String)> {
     let (_, fields): (&str, Vec<Reply>) = record.try_into()?;
-    match <[Reply; 3]>::try_from(fields) {
+    match <[Reply; 4]>::try_from(fields) {
         Ok(
             [
                 Reply::Text(id),
                 Reply::Value(Some(value)),
                 Reply::Count(attempts),
+                Reply::Text(error),
             ],
-        ) => Ok((id, value, attempts)),
+        ) => Ok((id, value, attempts, error)),
         _ => Err(Reply::unexpected()),
     }
 }
 
-/// A job that this process works on. At the end of `with` it is done; an exception gives it back.
+/// A job that this process works on. At the end of `with` it is done; an exception fails it.
 ///
-/// The lease is renewed in the background. Deleting this object before `done` gives the job back, too.
+/// The lease is renewed in the background. Deleting this object before its end fails the job, too.
 #[pyclass(frozen, generic, module = "ringkeep")]
 pub(crate) struct Claim {
     handle: ClaimHandle,
@@ -179,7 +224,8 @@ pub(crate) struct Claim {
     caller: Caller,
     /// Decoded on first use, so that a value that does not fit the codec fails inside `with`.
     value: PyOnceLock<Py<PyAny>>,
-    is_in_loop: AtomicBool,
+    /// The end of `with` must then not raise, because that would end the worker's loop.
+    is_in_loop: bool,
 }
 
 #[pymethods]
@@ -205,62 +251,93 @@ impl Claim {
         self.handle.attempts()
     }
 
+    /// The error with which the job has last failed, or None.
+    #[getter]
+    fn error(&self) -> Option<&str> {
+        self.handle.error()
+    }
+
+    /// The `traceparent` of its push, or None.
+    #[getter]
+    fn traceparent(&self) -> Option<&str> {
+        self.handle.traceparent()
+    }
+
     /// Raises ConditionFailed if the lease is lost, so that another worker may have the job.
     fn check(&self, py: Python<'_>) -> PyResult<()> {
         or_raise(py, self.handle.check())
     }
 
-    /// Removes the job from the queue. Raises ConditionFailed if the lease was lost. Only the first call of
-    /// `done` or `release` counts.
+    /// Removes the job from the queue. Raises ConditionFailed if the lease was lost. Ending a job twice raises
+    /// InvalidArgument.
     fn done(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, self.handle.done())
+        self.caller.run_plain(py, self.handle.end(JobEnd::Done))
+    }
+
+    /// Gives the job back with an exception or a text, to be claimed again after its backoff. After its last attempt, it
+    /// is dead.
+    #[pyo3(signature = (error, /))]
+    fn fail(&self, error: &Object<'_>) -> PyResult<Py<PyAny>> {
+        self.caller
+            .run_plain(error.py(), self.handle.end(failure(error)?))
     }
 
     /// Gives the job back, to be claimed again after `delay` seconds. After its last attempt, it is dead.
     #[pyo3(signature = (delay=None), text_signature = "($self, delay=0)")]
     fn release(&self, py: Python<'_>, delay: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(
-            py,
-            self.handle
-                .release(options::time("delay", delay)?.unwrap_or_default()),
-        )
+        let delay = options::time("delay", delay)?.unwrap_or_default();
+        self.caller
+            .run_plain(py, self.handle.end(JobEnd::Release(delay)))
     }
 
-    /// Notes that the end of `with` must not raise, because that would end the worker's loop.
-    fn _join_loop(&self) {
-        self.is_in_loop.store(true, Ordering::Relaxed);
-        self.handle.prefetch_next();
+    /// Notes that the worker's loop ends with this job.
+    fn _leave_loop(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        self.caller
+            .run(py, self.handle.leave_loop(), |py: Python<'_>, _| {
+                Ok(py.None())
+            })
     }
 
     /// Ends the claim as its block has ended: with this exception, or with None.
     #[pyo3(signature = (error, /))]
     fn _end(&self, error: &Object<'_>) -> PyResult<Py<PyAny>> {
         let py = error.py();
-        let ending = if error.is_none() {
-            self.handle.done()
+        if self.handle.has_ended() {
+            return Ok(py.None());
+        }
+        let end = if error.is_none() {
+            JobEnd::Done
         } else if py
-            .import("ringkeep._queue")?
+            .import("ringkeep._worker")?
             .call_method1("is_stop", (error,))?
             .is_truthy()?
         {
-            self.handle.stop()
+            JobEnd::Stop
         } else {
-            self.handle.release(std::time::Duration::ZERO)
+            failure(error)?
         };
-        // If the block has failed, its own exception says more.
-        let raises = error.is_none() && !self.is_in_loop.load(Ordering::Relaxed);
-        self.caller
-            .run(py, ending, move |py: Python<'_>, ended: Result<()>| {
-                if raises {
-                    plain(py, ended)
-                } else {
-                    Ok(py.None())
-                }
-            })
+        let has_failed = !error.is_none();
+        let id_in_loop = self.is_in_loop.then(|| self.handle.id().to_owned());
+        let finish = move |py: Python<'_>, ended: Result<()>| match (plain(py, ended), id_in_loop) {
+            // The block's own exception says more.
+            _ if has_failed => Ok(py.None()),
+            (Err(error), Some(id)) => py
+                .import("ringkeep._worker")?
+                .call_method1("log_unfinished", (id, error))
+                .map(Bound::unbind),
+            (ended, _) => ended,
+        };
+        self.caller.run(py, self.handle.end(end), finish)
     }
 
-    fn __enter__(slf: Py<Self>) -> Py<Self> {
-        slf
+    fn __enter__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, Self>> {
+        if slf.get().handle.has_ended() {
+            return Err(invalid(
+                slf.py(),
+                "the job has ended already: use it in only one block",
+            ));
+        }
+        Ok(slf)
     }
 
     #[pyo3(signature = (kind, error, trace, /))]
@@ -268,4 +345,12 @@ impl Claim {
         let _unused = trace;
         cleaned_up(kind.py(), self._end(error), !kind.is_none())
     }
+}
+
+fn failure(error: &Object<'_>) -> PyResult<JobEnd> {
+    let text = error
+        .py()
+        .import("ringkeep._worker")?
+        .call_method1("describe", (error,))?;
+    text.extract().map(JobEnd::Fail)
 }

@@ -89,7 +89,8 @@ impl Store {
 
     /// Returns a bucket by name. Operations fail if it does not exist.
     ///
-    /// `codec` converts values: `json` to and from JSON, `utf8` to and from `str`. All operations use it, also
+    /// `codec` converts values: `json` to and from JSON, `utf8` to and from `str`. For your own type, pass
+    /// `(encode, decode)`, or an object with these methods. All operations use it, also
     /// `update`, `transaction`, `resolve` and the values in errors. Keys are not converted, so scans return them
     /// as `bytes`.
     ///

@@ -36,7 +36,7 @@ impl Transaction {
     pub(crate) fn run<'py>(&self, function: &Object<'py>) -> PyResult<Object<'py>> {
         let run = Py::new(
             function.py(),
-            Self::new(self.handle.clone(), self.codec, self.caller.clone()),
+            Self::new(self.handle.clone(), self.codec.clone(), self.caller.clone()),
         )?;
         let result = callback(function, &run);
         run.get().ended.store(true, Ordering::Relaxed);
@@ -69,7 +69,7 @@ impl Transaction {
     pub(crate) fn get(&self, key: &Object<'_>, default: Option<Py<PyAny>>) -> PyResult<Py<PyAny>> {
         let py = key.py();
         let view = View {
-            codec: self.codec,
+            codec: self.codec.clone(),
             resolve: None,
         };
         let op = self.handle(py)?.get(bytes_of(key, "key")?);
@@ -105,19 +105,24 @@ impl Transaction {
     }
 
     /// Adds a job to a queue at the end of the transaction. The name of the queue needs the same `{tag}`.
-    #[pyo3(signature = (queue, value, /, *, delay=None), text_signature = "($self, queue, value, /, *, delay=0)")]
+    #[pyo3(signature = (queue, value, /, *, delay=None, traceparent=None), text_signature = "($self, queue, value, /, *, delay=0, traceparent=None)")]
     fn push(
         &self,
         queue: &Object<'_>,
         value: &Object<'_>,
         delay: Option<&Object<'_>>,
+        traceparent: Option<String>,
     ) -> PyResult<()> {
         let py = queue.py();
         let delay = options::time("delay", delay)?.unwrap_or_default();
         or_raise(
             py,
-            self.handle(py)?
-                .push(bytes_of(queue, "name")?, self.codec.encode(value)?, delay),
+            self.handle(py)?.push(
+                bytes_of(queue, "name")?,
+                self.codec.encode(value)?,
+                delay,
+                traceparent,
+            ),
         )
     }
 

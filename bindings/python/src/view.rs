@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use pyo3::prelude::*;
-use pyo3::types::{PyList, PyString, PyTuple};
+use pyo3::types::{PyList, PyTuple};
 use pyo3::{IntoPyObjectExt, intern};
 use ringkeep_surface::{Reply, Result};
 
@@ -26,18 +26,7 @@ impl View {
 
     /// Validates the arguments of `Store.bucket`.
     pub(crate) fn new(codec: Option<&Object<'_>>, resolve: Option<Object<'_>>) -> PyResult<Self> {
-        let codec = match codec {
-            None => Codec::Bytes,
-            Some(codec) => match codec.cast::<PyString>() {
-                Ok(name) => Codec::named(codec.py(), name.to_str()?)?,
-                Err(_) => {
-                    return Err(invalid(
-                        codec.py(),
-                        "codec must be \"bytes\", \"utf8\" or \"json\"",
-                    ));
-                }
-            },
-        };
+        let codec = codec.map_or(Ok(Codec::Bytes), Codec::of)?;
         if let Some(resolve) = &resolve
             && !resolve.is_callable()
         {
@@ -56,14 +45,14 @@ impl View {
     /// requires.
     pub(crate) fn share(&self, py: Python<'_>) -> Self {
         Self {
-            codec: self.codec,
+            codec: self.codec.clone(),
             resolve: self.resolve.as_ref().map(|resolve| resolve.clone_ref(py)),
         }
     }
 
     /// Converts an error to an exception, whose values are decoded.
     pub(crate) fn or_raise<T>(&self, py: Python<'_>, result: Result<T>) -> PyResult<T> {
-        result.map_err(|error| raise_decoded(py, &error, self.codec))
+        result.map_err(|error| raise_decoded(py, &error, &self.codec))
     }
 
     /// Returns the content of a reply.

@@ -15,6 +15,7 @@ use ringkeep_store::Store;
 
 use crate::scope::Scope;
 use crate::store::Opened;
+use crate::workers;
 
 /// How long the exit waits beyond `timeouts.close_ms`. A close never ends if a signal handler has called `exit` on
 /// one of the threads that it needs.
@@ -25,6 +26,9 @@ const DRAIN_TIME: Duration = Duration::from_secs(1);
 const LEAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a success. A process that takes the node over joins again, and must leave during its probation.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The time for running jobs after SIGTERM, if no node has data to save. Most platforms kill a process after 30 s.
+const JOB_TIME: Duration = Duration::from_secs(25);
 
 #[derive(Clone)]
 struct Remembered {
@@ -165,17 +169,27 @@ pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, opened: &Opened) -> Res
     Ok(())
 }
 
-/// Notes that the platform ends this process. Its nodes leave soon, also those that are still starting.
+/// Notes that the platform ends this process. Its workers stop, and its nodes leave soon, also those that are still
+/// starting.
 pub fn begin_termination() {
     if IS_TERMINATING.swap(true, Ordering::AcqRel) {
         return;
     }
+    stop_workers();
     let Some(nodes) = NODES.get() else { return };
     for node in nodes.lock().iter() {
         node.scope
             .handle()
             .spawn(node.clone().leave_unless_closed());
     }
+}
+
+/// Ends the worker loops of this process. Their jobs get half of the time in which its nodes must save their data.
+pub fn stop_workers() {
+    let shortest = NODES
+        .get()
+        .and_then(|nodes| nodes.lock().iter().map(Remembered::close_timeout).min());
+    workers::stop(shortest.map_or(JOB_TIME, |time| time / 2));
 }
 
 /// Whether [`begin_termination`] was called.
@@ -234,9 +248,10 @@ pub fn close_at_sigterm() -> Result<()> {
     sigterm::replace_default(terminate).map_err(|error| Error::io("a thread for SIGTERM", error))
 }
 
-/// Closes the nodes, and ends the process as if by the signal.
+/// Waits for running jobs, closes the nodes, and ends the process as if by the signal.
 pub fn terminate() {
     begin_termination();
+    workers::wait();
     let _logged = close_saving();
     sigterm::exit()
 }

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep_base::error::Result;
-use ringkeep_store::{Claim, DeadJob, Queue, QueueStats};
+use ringkeep_base::sync::Mutex;
+use ringkeep_store::{Claim, ClaimJob, DeadJob, Queue, QueueStats};
 
 use crate::bucket::BucketHandle;
 use crate::op::{Kind, Op};
 use crate::options::small;
 use crate::reply::Reply;
 use crate::store::Shared;
+use crate::workers::Working;
 
 /// The most dead jobs in one reply.
 const DEAD_PAGE: u32 = 256;
@@ -26,9 +28,19 @@ struct Claimed {
     claim: Claim,
     /// Whether anybody has looked at the job. If not, its call was canceled, and that is no attempt.
     seen: AtomicBool,
+    /// For the job of a loop, until it has ended.
+    working: Mutex<Option<Working>>,
 }
 
 impl Claimed {
+    fn new(claim: Claim, working: Option<Working>) -> Self {
+        Self {
+            claim,
+            seen: AtomicBool::new(false),
+            working: Mutex::new(working),
+        }
+    }
+
     /// Returns the claim, and notes that the job was seen.
     fn claim(&self) -> &Claim {
         self.seen.store(true, Ordering::Relaxed);
@@ -74,68 +86,126 @@ impl ClaimHandle {
         self.0.open()?.claim().check()
     }
 
-    /// Lets `done` also claim the next job, for a worker's loop.
-    pub fn prefetch_next(&self) {
-        if let Ok(held) = self.0.object() {
-            held.claim.prefetch_next();
-        }
+    /// The error with which the job has last failed.
+    #[must_use]
+    pub fn error(&self) -> Option<&str> {
+        self.0.object().ok()?.claim().error()
     }
 
-    /// Removes the job from its queue. Only the first of `done` and `release` counts.
-    pub fn done(&self) -> Op<()> {
+    /// The span that has pushed the job, as in W3C Trace Context.
+    #[must_use]
+    pub fn traceparent(&self) -> Option<&str> {
+        self.0.object().ok()?.claim().traceparent()
+    }
+
+    /// Whether the application has ended the job.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.0.object().is_ok_and(|held| held.claim().has_ended())
+    }
+
+    /// Notes that the worker's loop ends with this job, and so takes none that its `done` claims.
+    pub fn leave_loop(&self) -> Op<()> {
         let shared = Arc::clone(&self.0);
         Op::new(&self.0.inner.scope, Kind::Write, async move {
-            shared.object()?.claim().done().await
+            shared.object()?.claim().cancel_prefetch().await;
+            Ok(())
         })
     }
 
-    /// Gives the job back because its worker was told to stop. That is no attempt.
-    pub fn stop(&self) -> Op<()> {
+    /// Ends the job. A second end is an error.
+    pub fn end(&self, end: JobEnd) -> Op<()> {
         let shared = Arc::clone(&self.0);
         Op::new(&self.0.inner.scope, Kind::Write, async move {
-            shared.object()?.claim().stop().await
+            let held = shared.object()?;
+            let claim = held.claim();
+            let working = held.working.lock().take();
+            if working
+                .as_ref()
+                .is_some_and(|working| working.stopping().is_set())
+            {
+                claim.cancel_prefetch().await;
+            }
+            match end {
+                JobEnd::Done => claim.done().await,
+                JobEnd::Fail(error) => claim.fail(&error).await,
+                JobEnd::Release(delay) => claim.release(delay).await,
+                JobEnd::Stop => claim.stop().await,
+            }
         })
     }
+}
 
-    /// Gives the job back, to be claimed again after the delay. After its last attempt, it is dead.
-    pub fn release(&self, delay: Duration) -> Op<()> {
-        let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move {
-            shared.object()?.claim().release(delay).await
-        })
+/// How a worker ends its job.
+#[derive(Debug)]
+pub enum JobEnd {
+    /// The job is deleted.
+    Done,
+    /// It keeps this error, and returns after its backoff.
+    Fail(String),
+    /// It returns after this delay.
+    Release(Duration),
+    /// Its worker was told to stop, so it returns at once, and the attempt does not count.
+    Stop,
+}
+
+/// A claim with the options of a call.
+pub(crate) fn request(
+    mut queue: Queue,
+    lease: Option<Duration>,
+    max_attempts: Option<u64>,
+    backoff: Option<Duration>,
+) -> Result<ClaimJob> {
+    if let Some(most) = max_attempts {
+        queue =
+            queue.max_attempts(small("max_attempts", most).map_err(|error| error.during("claim"))?);
     }
+    if let Some(backoff) = backoff {
+        queue = queue.backoff(backoff);
+    }
+    Ok(match lease {
+        Some(lease) => queue.claim().lease(lease),
+        None => queue.claim(),
+    })
 }
 
 impl BucketHandle {
     pub(crate) fn claim(
         &self,
-        mut queue: Queue,
-        lease: Option<Duration>,
+        request: Result<ClaimJob>,
         wait: Option<Duration>,
-        max_attempts: Option<u64>,
     ) -> impl Future<Output = Result<Reply>> + use<> {
         let inner = Arc::clone(&self.0.inner);
         async move {
-            if let Some(most) = max_attempts {
-                queue = queue.max_attempts(
-                    small("max_attempts", most).map_err(|error| error.during("claim"))?,
-                );
-            }
-            let mut claim = queue.claim().wait(wait.unwrap_or_default());
-            if let Some(lease) = lease {
-                claim = claim.lease(lease);
-            }
-            let Some(claim) = claim.await? else {
+            Ok(match request?.wait(wait.unwrap_or_default()).await? {
+                Some(claim) => ClaimHandle(Shared::new(&inner, Claimed::new(claim, None))).into(),
+                None => Reply::Nothing(()),
+            })
+        }
+    }
+
+    pub(crate) fn next_job(
+        &self,
+        request: Result<ClaimJob>,
+        wait: Option<Duration>,
+    ) -> impl Future<Output = Result<Reply>> + use<> {
+        let inner = Arc::clone(&self.0.inner);
+        let working = self
+            .0
+            .object()
+            .and_then(|bucket| Working::begin(bucket.env()));
+        async move {
+            let working = working?;
+            let claimed = tokio::select! {
+                biased;
+                () = working.stopping().wait() => None,
+                claimed = request?.wait(wait.unwrap_or(Duration::MAX)).into_future() => claimed?,
+            };
+            let Some(claim) = claimed else {
                 return Ok(Reply::Nothing(()));
             };
-            Ok(ClaimHandle(Shared::new(
-                &inner,
-                Claimed {
-                    claim,
-                    seen: AtomicBool::new(false),
-                },
-            ))
-            .into())
+            claim.prefetch_next();
+            Ok(ClaimHandle(Shared::new(&inner, Claimed::new(claim, Some(working)))).into())
         }
     }
 }
@@ -155,16 +225,15 @@ pub(crate) async fn stats(queue: Queue) -> Result<Reply> {
 }
 
 pub(crate) async fn dead(queue: Queue, after: Option<String>) -> Result<Vec<Reply>> {
-    let record = |DeadJob {
-                      id,
-                      value,
-                      attempts,
-                      ..
-                  }| {
-        Reply::Record((
-            "DeadJob",
-            vec![id.into(), Some(value).into(), u64::from(attempts).into()],
-        ))
+    let record = |job: DeadJob| {
+        let attempts = u64::from(job.attempts);
+        let fields = vec![
+            job.id.into(),
+            Some(job.value).into(),
+            attempts.into(),
+            job.error.unwrap_or_default().into(),
+        ];
+        Reply::Record(("DeadJob", fields))
     };
     Ok(queue
         .dead(after.as_deref(), DEAD_PAGE)

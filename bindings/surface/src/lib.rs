@@ -23,6 +23,7 @@ mod lazy_task;
 mod mirror;
 mod op;
 mod task;
+pub mod workers;
 #[rustfmt::skip]
 mod operations;
 pub mod options;
@@ -40,7 +41,7 @@ mod tests;
 pub use bucket::BucketHandle;
 pub use cluster::ClusterHandle;
 pub use feed::{FeedHandle, Notice};
-pub use jobs::ClaimHandle;
+pub use jobs::{ClaimHandle, JobEnd};
 pub use mirror::MirrorHandle;
 pub use op::{Op, Started, Ticket};
 pub use operations::Operation;

@@ -61,13 +61,34 @@ pub enum Operation {
     /// compute it.
     GetOrLock { key: Bytes, wait: Option<Duration> },
     /// Adds a job to a queue, and replies with its id.
-    Push { queue: Bytes, value: Bytes, delay: Option<Duration>, options: WriteOptions },
+    Push {
+        queue: Bytes,
+        value: Bytes,
+        delay: Option<Duration>,
+        traceparent: Option<String>,
+        options: WriteOptions,
+    },
     /// Claims the oldest job of a queue. Replies with nothing if there is none after `wait`.
-    Claim { queue: Bytes, lease: Option<Duration>, wait: Option<Duration>, max_attempts: Option<u64> },
+    Claim {
+        queue: Bytes,
+        lease: Option<Duration>,
+        wait: Option<Duration>,
+        max_attempts: Option<u64>,
+        backoff: Option<Duration>,
+    },
+    /// A claim in a worker's loop. It waits without an end by default, and replies with nothing once the
+    /// worker must stop.
+    NextJob {
+        queue: Bytes,
+        lease: Option<Duration>,
+        wait: Option<Duration>,
+        max_attempts: Option<u64>,
+        backoff: Option<Duration>,
+    },
     /// Replies with the record `QueueStats`: waiting, claimed, dead and age.
     QueueStats { queue: Bytes },
-    /// Replies with the next records `DeadJob` after an id: id, value and attempts. The list is empty at the
-    /// end.
+    /// Replies with the next records `DeadJob` after an id: id, value, attempts and error. The list is empty
+    /// at the end.
     DeadJobs { queue: Bytes, after: Option<String> },
     /// Puts a dead job back into its queue. Replies whether it was there.
     RetryJob { queue: Bytes, job: String },
@@ -129,10 +150,12 @@ impl BucketHandle {
                 self.write(None, |bucket| self.lock(bucket, key, options)),
             Operation::GetOrLock { key, wait } =>
                 self.read(|bucket| self.get_or_lock(bucket, key, wait)),
-            Operation::Push { queue, value, delay, options } =>
-                self.write(options.retry.clone(), |bucket| bucket.queue(queue).push(value).delay(delay.unwrap_or_default()).options(options)),
-            Operation::Claim { queue, lease, wait, max_attempts } =>
-                self.write(None, |bucket| self.claim(bucket.queue(queue), lease, wait, max_attempts)),
+            Operation::Push { queue, value, delay, traceparent, options } =>
+                self.write(options.retry.clone(), |bucket| bucket.queue(queue).push(value).delay(delay.unwrap_or_default()).traceparent(traceparent).options(options)),
+            Operation::Claim { queue, lease, wait, max_attempts, backoff } =>
+                self.write(None, |bucket| self.claim(jobs::request(bucket.queue(queue), lease, max_attempts, backoff), wait)),
+            Operation::NextJob { queue, lease, wait, max_attempts, backoff } =>
+                self.write(None, |bucket| self.next_job(jobs::request(bucket.queue(queue), lease, max_attempts, backoff), wait)),
             Operation::QueueStats { queue } =>
                 self.read(|bucket| jobs::stats(bucket.queue(queue))),
             Operation::DeadJobs { queue, after } =>

@@ -88,8 +88,14 @@ impl TransactionHandle {
     ///
     /// # Errors
     /// The same as for `put`.
-    pub fn push(&self, queue: Bytes, value: Bytes, delay: Duration) -> Result<()> {
-        self.open()?.push(queue, value, delay);
+    pub fn push(
+        &self,
+        queue: Bytes,
+        value: Bytes,
+        delay: Duration,
+        traceparent: Option<String>,
+    ) -> Result<()> {
+        self.open()?.push_traced(queue, value, delay, traceparent);
         Ok(())
     }
 

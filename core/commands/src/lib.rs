@@ -11,6 +11,7 @@ mod calls;
 pub mod collections;
 mod decimal;
 mod expiry;
+mod job_notes;
 mod keys;
 mod lines;
 mod locks;
@@ -29,6 +30,7 @@ pub use call::{
 };
 pub use calls::Calls;
 pub use decimal::Decimal;
+pub use job_notes::JobNotes;
 pub use lines::{Demand, GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
 pub use locks::{LOCK_MARK, PERMITS_MAX};
 pub use packed::{Inner, frees_space, pack, unpack};

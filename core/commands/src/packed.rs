@@ -34,6 +34,8 @@ pub enum Inner {
     Queue = b'q',
     /// The value of a job.
     Job = b'j',
+    /// The trace and the last error of a job, if it has any. It sorts before the job, so a restore writes it first.
+    Notes = b'h',
     /// The time at which to look at a job that was claimed before.
     Timer = b't',
     /// The lease of a claim.

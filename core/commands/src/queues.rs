@@ -4,15 +4,21 @@
 //! was claimed for the first time. Each job up to it is done, dead, or has a *timer*, which says when to look at it
 //! again. A claim has a lease, which ends by elapsed time as a lock does. So a wrong clock never lets two hold a job.
 
+mod upkeep;
+
+pub use upkeep::DELETION_START;
+pub(crate) use upkeep::{dead_jobs, delete, delete_jobs, restore_job, revive, stats};
+
 use bytes::Bytes;
 
 use super::call::Call;
+use super::job_notes::JobNotes;
 use super::lines::Ticket;
 use super::packed::{Inner, pack, suffix, unpack};
 use super::reply::{Done, Reply, Stop};
 use super::view::{Expiry, FoundValue, View};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::{inner, planted};
+use ringkeep_base::planted;
 
 /// The id of a job: when it is due by the clock of its queue, and a serial number. Each queue begins these at a
 /// random number of 62 bits, so the jobs of other queues and clusters have other ids.
@@ -29,12 +35,6 @@ const RECHECK_MS: u64 = 500;
 const FLOOR_MS: u64 = 10_000;
 /// How long the record of an empty queue stays, in milliseconds.
 const EMPTY_MS: u64 = 3_600_000;
-/// The most dead jobs in a reply, and the bytes of values after which it ends.
-const DEAD_JOBS_MAX: usize = 1_000;
-const DEAD_BYTES_MAX: usize = 1 << 20;
-/// The most jobs that one command deletes, and the bytes of values after which it ends.
-const DELETED_MAX: u64 = 256;
-const DELETED_BYTES_MAX: usize = 1 << 20;
 /// Further stops count as attempts, because the job itself may end its workers.
 const STOPS_MAX: u64 = 25;
 
@@ -42,7 +42,7 @@ const STOPS_MAX: u64 = 25;
 /// further attempts. So a job never dies unseen.
 pub const PREFETCHES: u64 = 2;
 /// The log keeps the reply for such a job, so a repeated request always gets it.
-const PREFETCHED_BYTES_MAX: usize = 900;
+const PREFETCHED_BYTES_MAX: usize = 768;
 
 /// How a claim ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -300,15 +300,35 @@ impl<'a> Queue<'a> {
         self.view.delete(&self.timer_key(timer.at, timer.id)?)
     }
 
+    /// The encoded notes of a job, or nothing.
+    fn notes(&mut self, id: Id) -> Result<Bytes> {
+        let found = self.view.get(&Inner::Notes.key(self.name, id)?)?;
+        Ok(found.map(|found| found.value).unwrap_or_default())
+    }
+
+    fn set_notes(&mut self, id: Id, notes: &JobNotes) -> Result<()> {
+        let mut encoded = notes.encode();
+        encoded.truncate(self.view.value_bytes_max());
+        self.view
+            .put(&Inner::Notes.key(self.name, id)?, encoded, Expiry::Never)
+    }
+
+    fn delete_job(&mut self, id: Id) -> Result<()> {
+        if !self.notes(id)?.is_empty() {
+            self.view.delete(&Inner::Notes.key(self.name, id)?)?;
+        }
+        self.view.delete(&Inner::Job.key(self.name, id)?)
+    }
+
     /// Moves a job to the dead ones if its claim was its last attempt. Returns whether it was.
-    fn bury(&mut self, timer: Timer) -> Result<bool> {
+    fn bury(&mut self, timer: Timer, has_expired: bool) -> Result<bool> {
         if timer.attempts_max == 0 || timer.attempts < timer.attempts_max {
             return Ok(false);
         }
         self.dead = self.dead.saturating_add(1);
         self.view.put(
             &Inner::Dead.key(self.name, timer.id)?,
-            pack([timer.attempts]),
+            pack([timer.attempts, has_expired.into()]),
             Expiry::Never,
         )?;
         Ok(true)
@@ -321,7 +341,7 @@ impl<'a> Queue<'a> {
         let lease = self.view.get(&lease_key)?;
         planted!(ClaimsIgnoreLeases => let lease = None::<FoundValue>);
         let Some(lease) = lease else {
-            return Ok(!self.bury(timer)?);
+            return Ok(!self.bury(timer, true)?);
         };
         // The worker has renewed its lease. That does not move the timer.
         let [holder, _, lease_ms] = unpack(&lease.value)?;
@@ -418,7 +438,7 @@ impl<'a> Queue<'a> {
     }
 }
 
-/// The arguments are the queue, the value, and the delay in milliseconds. The reply is the id.
+/// The arguments are the queue, the value, the delay in milliseconds, and perhaps a `traceparent`. The reply is the id.
 pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
     let [delay_ms] = unpack(call.argument(2))?;
     let mut queue = Queue::load(view, call)?;
@@ -431,13 +451,16 @@ pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
         call.argument(1).clone(),
         Expiry::Never,
     )?;
+    if let Some(traceparent) = call.arguments.get(3) {
+        queue.set_notes(id, &JobNotes::with_trace(traceparent)?)?;
+    }
     queue.store()?;
     queue.announce(due)?;
     Ok(Reply::Bulk(pack(id)))
 }
 
 /// The second argument has the holder, the lease in milliseconds, the most attempts, and 1 if the worker waits, or
-/// `PREFETCHES`. The third is its ticket. The reply has the id and the attempts, and then the value. Without a job, it has null and the
+/// `PREFETCHES`. The third is its ticket. The reply has the id, the attempts and the notes, and then the value. Without a job, it has null and the
 /// waiter's place. It is only null if more timers are due, so that the caller has to repeat the command.
 pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     let [holder, lease_ms, attempts_max, mode] = unpack(call.argument(1))?;
@@ -527,7 +550,11 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     }
     lines.set_alarm(&queue.key, lease_ms.min(RECHECK_MS));
     Ok(Reply::Array(vec![
-        Reply::Bulk(pack([due, number, attempts])),
+        Reply::Bulk(
+            [pack([due, number, attempts]), queue.notes(id)?]
+                .concat()
+                .into(),
+        ),
         Reply::Bulk(value),
     ]))
 }
@@ -540,7 +567,7 @@ pub(crate) fn extend(view: &mut dyn View, call: &Call) -> Done {
     Ok(Reply::Ok)
 }
 
-/// The third argument has the `Ending`, and a delay in milliseconds.
+/// The third argument has the `Ending`, and a delay in milliseconds. A fourth is the error of a failed job.
 pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
     let [ending, delay_ms] = unpack(call.argument(2))?;
     let mut queue = Queue::load(view, call)?;
@@ -548,11 +575,16 @@ pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
     let at = queue.after(delay_ms)?;
     queue.view.delete(&lease)?;
     queue.clear_timer(timer)?;
+    if let Some(error) = call.arguments.get(3) {
+        let mut notes = JobNotes::decode(&queue.notes(timer.id)?);
+        notes.error = Some(String::from_utf8_lossy(error).into_owned());
+        queue.set_notes(timer.id, &notes)?;
+    }
     let is_stop = ending == Ending::Stopped as u64 && timer.stops < STOPS_MAX;
     let is_attempt = !is_stop && ending != Ending::Unseen as u64;
     if ending == Ending::Done as u64 {
-        queue.view.delete(&Inner::Job.key(queue.name, timer.id)?)?;
-    } else if !is_attempt || !queue.bury(timer)? {
+        queue.delete_job(timer.id)?;
+    } else if !is_attempt || !queue.bury(timer, false)? {
         let attempts = if is_attempt {
             timer.attempts
         } else {
@@ -572,218 +604,6 @@ pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
         })?;
         queue.announce(at)?;
     }
-    queue.store()?;
-    Ok(Reply::Ok)
-}
-
-/// The reply has the numbers of waiting, claimed and dead jobs, and the age of the oldest ready one in milliseconds.
-pub(crate) fn stats(view: &mut dyn View, call: &Call) -> Done {
-    let mut queue = Queue::load(view, call)?;
-    if !queue.settle()? {
-        return Ok(Reply::Null);
-    }
-    let first_fresh = queue.first_fresh()?.map_or(u64::MAX, |([due, _], _)| due);
-    let oldest = queue
-        .due_timers()?
-        .iter()
-        .map(|timer| timer.id[0])
-        .fold(first_fresh, u64::min);
-    let Queue {
-        fresh,
-        timers,
-        claimed,
-        dead,
-        ..
-    } = queue;
-    let waiting = fresh.saturating_add(timers).saturating_sub(claimed);
-    Ok(Reply::Bulk(pack([
-        waiting,
-        claimed,
-        dead,
-        queue.now.saturating_sub(oldest),
-    ])))
-}
-
-/// The second argument has the id after which to begin, and a limit. The reply has two items for each job, as that of
-/// `claim`.
-pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
-    let [due, number, limit] = unpack(call.argument(1))?;
-    let mut queue = Queue::load(view, call)?;
-    let Some(limit) = usize::try_from(limit)
-        .ok()
-        .filter(|limit| (1..=DEAD_JOBS_MAX).contains(limit))
-    else {
-        return Err(Error::invalid(format!(
-            "limit={limit} is not between 1 and {DEAD_JOBS_MAX}"
-        ))
-        .into());
-    };
-    if !queue.settle()? {
-        return Ok(Reply::Null);
-    }
-    let mut replies = Vec::new();
-    let mut bytes = 0;
-    for (id @ [due, number], attempts) in queue.following(Inner::Dead, [due, number], limit)? {
-        let [attempts] = unpack(&attempts)?;
-        let job = queue.view.get(&Inner::Job.key(queue.name, id)?)?;
-        let value = job.map(|job| job.value).unwrap_or_default();
-        bytes += value.len();
-        replies.extend([pack([due, number, attempts]), value].map(Reply::Bulk));
-        if bytes >= DEAD_BYTES_MAX {
-            break;
-        }
-    }
-    Ok(Reply::Array(replies))
-}
-
-/// The second argument has the id, and 1 to deliver the job again or 0 to delete it. The reply is 1 if it was dead.
-pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
-    let [due, number, again] = unpack(call.argument(1))?;
-    let mut queue = Queue::load(view, call)?;
-    let id = [due, number];
-    let key = Inner::Dead.key(queue.name, [due, number])?;
-    if !queue.settle()? {
-        return Ok(Reply::Null);
-    }
-    if queue.view.get(&key)?.is_none() {
-        return Ok(Reply::Integer(0));
-    }
-    queue.view.delete(&key)?;
-    queue.dead = queue.dead.saturating_sub(1);
-    if again == 0 {
-        queue.view.delete(&Inner::Job.key(queue.name, id)?)?;
-    } else {
-        queue.set_timer(Timer {
-            at: queue.now,
-            id,
-            attempts: 0,
-            attempts_max: 0,
-            stops: 0,
-        })?;
-        queue.announce(queue.now)?;
-    }
-    queue.store()?;
-    Ok(Reply::Integer(1))
-}
-
-/// The reply is the number of deleted jobs. It is 0 once the queue is gone.
-pub(crate) fn delete(view: &mut dyn View, call: &Call) -> Done {
-    let (deleted, _) = delete_jobs(view, call.key(), DELETION_START)?;
-    Ok(Reply::count(deleted))
-}
-
-/// How far a deletion of jobs is: the last serial number that it deletes, and the id after which it goes on.
-type Deletion = [u64; 3];
-/// A deletion of the jobs that a queue has now.
-pub const DELETION_START: Deletion = [u64::MAX, 0, 0];
-
-/// Deletes some jobs of a queue. Returns their number, and how to go on. It passes fresh jobs that were pushed after its
-/// start, so that it ends at any rate of pushes.
-pub(crate) fn delete_jobs(
-    view: &mut dyn View,
-    name: &Bytes,
-    [serial, due, number]: Deletion,
-) -> Result<(u64, Option<Deletion>)> {
-    let mut queue = Queue::named(view, name)?;
-    let serial_max = serial.min(queue.serial);
-    let mut deleted = 0;
-    let mut passed = 0;
-    let mut bytes = 0;
-    let mut after = queue.head.max([due, number]);
-    let mut timers = queue.timers_between([queue.floor, 0, 0], u64::MAX)?;
-    let mut dead = queue.following(Inner::Dead, [0, 0], TIMERS_MAX)?;
-    let mut has_more = timers.len() == TIMERS_MAX || dead.len() == TIMERS_MAX;
-    loop {
-        if deleted + passed >= DELETED_MAX || bytes >= DELETED_BYTES_MAX {
-            has_more = true;
-            break;
-        }
-        let id = if let Some(timer) = timers.pop() {
-            queue.clear_timer(timer)?;
-            queue
-                .view
-                .delete(&Inner::Lease.key(queue.name, timer.id)?)?;
-            timer.id
-        } else if let Some((id, _)) = dead.pop() {
-            queue.dead = queue.dead.saturating_sub(1);
-            queue.view.delete(&Inner::Dead.key(queue.name, id)?)?;
-            id
-        } else if let Some((id @ [due, number], value)) =
-            queue.following(Inner::Job, after, 1)?.pop()
-        {
-            if number > serial_max {
-                after = [due, u64::MAX];
-                passed += 1;
-                bytes += value.len();
-                continue;
-            }
-            queue.fresh = queue.fresh.saturating_sub(1);
-            after = id;
-            id
-        } else {
-            break;
-        };
-        let key = Inner::Job.key(queue.name, id)?;
-        bytes += queue.view.get(&key)?.map_or(0, |job| job.value.len());
-        queue.view.delete(&key)?;
-        deleted += 1;
-    }
-    if deleted == 0 && after == queue.head {
-        queue.view.delete(&queue.key)?;
-    } else {
-        queue.store()?;
-    }
-    let [due, number] = after;
-    Ok((deleted, has_more.then_some([serial_max, due, number])))
-}
-
-/// Adds a job of a backup, or the mark of a dead one, which must come before its job. A job keeps its id, so a
-/// repetition finds it.
-pub(crate) fn restore_job(view: &mut dyn View, call: &Call) -> Done {
-    let key = call.key();
-    let value = call.argument(1);
-    let Some(name) = inner::name(key) else {
-        return Ok(Reply::Ok);
-    };
-    let name = key.slice_ref(name);
-    let mut queue = Queue::named(view, &name)?;
-    let [due, mut number] = suffix(key)?;
-    while let Some(job) = queue.view.get(&Inner::Job.key(&name, [due, number])?)? {
-        if Inner::Dead.has(key) || job.value == value {
-            return Ok(Reply::Ok);
-        }
-        // Both queues have used this id. A large step avoids the numbers of the jobs that were pushed after it.
-        number = number.wrapping_add(1 << 32);
-    }
-    let id = [due, number];
-    let is_dead = queue.view.get(&Inner::Dead.key(&name, id)?)?.is_some();
-    if Inner::Dead.has(key) {
-        // A job after the head cannot be dead, so it gets new attempts.
-        if is_dead || id > queue.head {
-            return Ok(Reply::Ok);
-        }
-        queue.dead = queue.dead.saturating_add(1);
-        queue
-            .view
-            .put(&Inner::Dead.key(&name, id)?, value.clone(), Expiry::Never)?;
-    } else {
-        queue
-            .view
-            .put(&Inner::Job.key(&name, id)?, value.clone(), Expiry::Never)?;
-        if id > queue.head {
-            queue.fresh = queue.fresh.saturating_add(1);
-        } else if !is_dead {
-            queue.set_timer(Timer {
-                at: queue.now,
-                id,
-                attempts: 0,
-                attempts_max: 0,
-                stops: 0,
-            })?;
-        }
-        queue.announce(due)?;
-    }
-    queue.serial = queue.serial.max(number);
     queue.store()?;
     Ok(Reply::Ok)
 }

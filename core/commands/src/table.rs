@@ -265,13 +265,13 @@ table! {
     /// Counts a call against a rate limit.
     RateLimit("ratelimit", 3, First, Write, rate::rate_limit),
     /// Adds a job to a queue.
-    Push("push", 4, First, Write, queues::push),
+    Push("push", -4, First, Write, queues::push),
     /// Takes the oldest ready job of a queue, or a place in its line.
     Claim("claim", 4, First, Write, queues::claim),
     /// Gives the lease of a claim the expiry of the call.
     Extend("extend", 3, First, Write, queues::extend),
     /// Ends a claim.
-    Finish("finish", 4, First, Write, queues::finish),
+    Finish("finish", -4, First, Write, queues::finish),
     /// Counts the jobs of a queue.
     QueueStats("queuestats", 2, First, Read, queues::stats),
     /// Lists the dead jobs of a queue.

@@ -452,11 +452,19 @@ impl Transaction {
 
     /// Adds a job to a queue when the transaction commits. The name needs the `{tag}` of the keys.
     pub fn push(&self, queue: impl Into<Bytes>, value: impl Into<Bytes>, delay: Duration) {
-        self.steps.lock().pushes.push(crate::recipes::queue::push(
-            queue.into(),
-            value.into(),
-            delay,
-        ));
+        self.push_traced(queue, value, delay, None);
+    }
+
+    /// Like `push`, with a [`traceparent`](crate::Push::traceparent).
+    pub fn push_traced(
+        &self,
+        queue: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        delay: Duration,
+        traceparent: Option<String>,
+    ) {
+        let push = crate::recipes::queue::push(queue.into(), value.into(), delay, traceparent);
+        self.steps.lock().pushes.push(push);
     }
 
     pub(super) fn change(&self, key: Bytes, value: Option<Bytes>, ttl: Option<Ttl>) {

@@ -7,7 +7,7 @@ const { bytes, codeOf } = require('./expectations.js')
 const UNTIL_MS = 120_000
 
 function queueOf(current, step) {
-  return current.bucket(step).queue(step.queue, { maxAttempts: step.max_attempts })
+  return current.bucket(step).queue(step.queue, { maxAttempts: step.max_attempts, backoff: step.backoff_ms })
 }
 
 const WAITING = {
@@ -31,6 +31,9 @@ const WAITING = {
   },
   async done({ claim }) {
     await this.handles.get(claim).done()
+  },
+  async fail_job({ claim, value }) {
+    await this.handles.get(claim).fail(value)
   },
   async give_back({ claim, delay_ms }) {
     await this.handles.get(claim).release({ delay: delay_ms })

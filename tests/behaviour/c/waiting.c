@@ -25,13 +25,13 @@ static named_handle *handle(world *w, json_t *step, const char *field) {
 
 static json_t *text(rk_bytes bytes) { return json_stringn(bytes.len ? bytes.data : "", bytes.len); }
 
-static json_t *job_fields(rk_bytes value, uint64_t attempts) {
-  return json_pack("{s:o, s:I}", "value", text(value), "attempts", (json_int_t)attempts);
+static json_t *job_fields(rk_bytes value, uint64_t attempts, rk_bytes error) {
+  return json_pack("{s:o, s:o, s:I}", "value", text(value), "error", text(error), "attempts", (json_int_t)attempts);
 }
 
-static rk_status first_dead(void *user, rk_bytes id, rk_bytes value, uint64_t attempts) {
+static rk_status first_dead(void *user, rk_bytes id, rk_bytes value, uint64_t attempts, rk_bytes error) {
   (void)id;
-  ((given *)user)->answer = job_fields(value, attempts);
+  ((given *)user)->answer = job_fields(value, attempts, error);
   return RK_END;
 }
 
@@ -48,9 +48,9 @@ static void of_queue(world *w, json_t *step, const char *op, rk_bucket *b, const
   else if (IS("claim")) {
     named_handle *place = handle(w, step, "as");
     rk_claim_free(place->claim);
-    g->status = rk_claim(b, queue, number_of(step, "lease_ms"), number_of(step, "wait_ms"), number_of(step, "max_attempts"),
+    g->status = rk_claim(b, queue, number_of(step, "lease_ms"), number_of(step, "wait_ms"), number_of(step, "max_attempts"), number_of(step, "backoff_ms"),
                          &place->claim, &g->error);
-    if (place->claim) g->answer = job_fields(rk_claim_value(place->claim), rk_claim_attempts(place->claim));
+    if (place->claim) g->answer = job_fields(rk_claim_value(place->claim), rk_claim_attempts(place->claim), rk_claim_error(place->claim));
   } else if (IS("queue_stats")) {
     rk_job_counts n;
     g->status = rk_count_jobs(b, queue, &n, &g->error);
@@ -77,6 +77,7 @@ static void next(rk_feed *feed, int64_t wait_ms, given *g) {
 int of_handle(world *w, json_t *step, const char *op, given *g) {
   if (IS("check_claim")) g->status = rk_claim_check(handle(w, step, "claim")->claim, &g->error);
   else if (IS("done")) g->status = rk_claim_done(handle(w, step, "claim")->claim, &g->error);
+  else if (IS("fail_job")) g->status = rk_claim_fail(handle(w, step, "claim")->claim, argument(w, step, "value"), &g->error);
   else if (IS("give_back")) g->status = rk_claim_release(handle(w, step, "claim")->claim, number_of(step, "delay_ms"), &g->error);
   else if (IS("next")) next(handle(w, step, "feed")->feed, number_of(step, "wait_ms"), g);
   else if (IS("close_feed")) rk_feed_close(handle(w, step, "feed")->feed);

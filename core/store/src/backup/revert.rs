@@ -285,7 +285,8 @@ impl<'a> Reverter<'a> {
         }
         let add = self.order(Action::Add);
         let call = |key| add.call(key, value.bytes.clone(), expiry(Some(ttl_of(value))));
-        if Inner::Dead.has(key) || Inner::Permit.has(key) || Inner::Rate.has(key) {
+        let early = [Inner::Dead, Inner::Notes, Inner::Permit, Inner::Rate];
+        if early.iter().any(|kind| kind.has(key)) {
             calls.first.push(call(key.clone()));
         } else if Inner::Job.has(key) {
             calls.second.push(call(key.clone()));

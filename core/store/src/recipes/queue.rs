@@ -2,6 +2,10 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+mod claim;
+
+pub use claim::Claim;
+
 use std::future::IntoFuture;
 use std::time::Duration;
 
@@ -15,12 +19,14 @@ use crate::strong::{no_reply, numbers};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::inner;
-use ringkeep_commands::{Call, Command, Ending, Inner, Reply, pack};
+use ringkeep_commands::{Call, Command, Inner, JobNotes, Reply, check_delay, pack, unpack};
 
 /// Default lease of a claim.
 const LEASE: Duration = Duration::from_secs(30);
 /// Default number of attempts.
 const ATTEMPTS_MAX: u32 = 5;
+/// Default pause after the first failure of a job.
+const BACKOFF: Duration = Duration::from_secs(4);
 /// Queues that a list counts at the same time.
 const CONCURRENCY: usize = 16;
 
@@ -30,6 +36,7 @@ pub struct Queue {
     bucket: Bucket,
     name: Bytes,
     attempts_max: u32,
+    backoff: Duration,
 }
 
 /// The state of a queue.
@@ -54,6 +61,8 @@ pub struct DeadJob {
     pub value: Bytes,
     /// How often it was delivered.
     pub attempts: u32,
+    /// The reason for its last failure. `None` if it was only released.
+    pub error: Option<String>,
 }
 
 /// See [`Queue::push`].
@@ -62,6 +71,7 @@ pub struct Push {
     queue: Queue,
     value: Bytes,
     delay: Duration,
+    traceparent: Option<String>,
     options: WriteOptions,
 }
 
@@ -80,16 +90,6 @@ pub struct Jobs {
     lease: Duration,
 }
 
-/// A job that this process holds until it is done or released, or until its lease is lost. The lease is renewed in
-/// the background. Dropping the claim gives the job back. `Store::close` waits until the claim has ended.
-#[derive(Debug)]
-pub struct Claim {
-    guard: Guard,
-    id: String,
-    value: Bytes,
-    attempts: u32,
-}
-
 request_options!(Push);
 
 impl Bucket {
@@ -102,6 +102,7 @@ impl Bucket {
             bucket: self.clone(),
             name: name.into(),
             attempts_max: ATTEMPTS_MAX,
+            backoff: BACKOFF,
         }
     }
 
@@ -169,7 +170,7 @@ impl Bucket {
     }
 }
 
-fn delay_ms(delay: Duration) -> u64 {
+pub(crate) fn delay_ms(delay: Duration) -> u64 {
     if delay.is_zero() {
         0
     } else {
@@ -178,8 +179,14 @@ fn delay_ms(delay: Duration) -> u64 {
 }
 
 /// The command that adds a job.
-pub(crate) fn push(name: Bytes, value: Bytes, delay: Duration) -> Call {
-    Command::Push.call([name, value, pack([delay_ms(delay)])])
+pub(crate) fn push(
+    name: Bytes,
+    value: Bytes,
+    delay: Duration,
+    traceparent: Option<String>,
+) -> Call {
+    let arguments = [name, value, pack([delay_ms(delay)])];
+    Command::Push.call(arguments.into_iter().chain(traceparent.map(Bytes::from)))
 }
 
 fn parse_id(id: &str) -> Result<[u64; 2]> {
@@ -195,15 +202,43 @@ fn parse_id(id: &str) -> Result<[u64; 2]> {
     })
 }
 
-/// Reads a job from its two replies.
-fn job(head: &Reply, value: &Reply) -> Result<DeadJob> {
-    let [due, serial, attempts] = numbers(head)?;
-    let value = value.bytes().cloned().ok_or_else(no_reply)?;
-    Ok(DeadJob {
-        id: format!("{due}-{serial}"),
-        value,
-        attempts: u32::try_from(attempts).unwrap_or(u32::MAX),
-    })
+/// Splits the first reply of a job into its id and attempts, and its notes.
+pub(crate) fn split_head(head: &Reply) -> Result<([u64; 3], &[u8])> {
+    let parts = head
+        .bytes()
+        .and_then(|bytes| bytes.split_at_checked(size_of::<[u64; 3]>()));
+    let (numbers, notes) = parts.ok_or_else(no_reply)?;
+    Ok((unpack(numbers)?, notes))
+}
+
+/// A job as the leader sends it.
+#[derive(Debug)]
+struct Job {
+    id: String,
+    value: Bytes,
+    attempts: u32,
+    notes: JobNotes,
+}
+
+impl Job {
+    fn read([head, value]: &[Reply; 2]) -> Result<Self> {
+        let ([due, serial, attempts], notes) = split_head(head)?;
+        Ok(Self {
+            id: format!("{due}-{serial}"),
+            value: value.bytes().cloned().ok_or_else(no_reply)?,
+            attempts: u32::try_from(attempts).unwrap_or(u32::MAX),
+            notes: JobNotes::decode(notes),
+        })
+    }
+
+    fn into_dead(self) -> DeadJob {
+        DeadJob {
+            id: self.id,
+            value: self.value,
+            attempts: self.attempts,
+            error: self.notes.error,
+        }
+    }
 }
 
 impl Queue {
@@ -217,12 +252,20 @@ impl Queue {
         }
     }
 
+    /// Sets the pause after the first failure of a job. Default 4 s. Each further one is four times as long, up to an
+    /// hour. Jitter takes off up to half. It applies to the claims through this handle.
+    #[must_use]
+    pub fn backoff(self, backoff: Duration) -> Self {
+        Self { backoff, ..self }
+    }
+
     /// Adds a job and returns its id.
     pub fn push(&self, value: impl Into<Bytes>) -> Push {
         Push {
             queue: self.clone(),
             value: value.into(),
             delay: Duration::ZERO,
+            traceparent: None,
             options: WriteOptions::default(),
         }
     }
@@ -309,7 +352,7 @@ impl Queue {
                 .as_chunks()
                 .0
                 .iter()
-                .map(|[head, value]| job(head, value))
+                .map(|replies| Job::read(replies).map(Job::into_dead))
                 .collect()
         };
         listed.await.map_err(|error: Error| error.during("dead"))
@@ -352,6 +395,13 @@ impl Push {
         self.delay = delay;
         self
     }
+
+    /// Names the span that pushes the job, as the header of W3C Trace Context does. Its worker gets that text.
+    #[must_use]
+    pub fn traceparent(mut self, traceparent: Option<String>) -> Self {
+        self.traceparent = traceparent;
+        self
+    }
 }
 
 impl IntoFuture for Push {
@@ -362,11 +412,12 @@ impl IntoFuture for Push {
             queue: Queue { bucket, name, .. },
             value,
             delay,
+            traceparent,
             options,
         } = self;
         Box::pin(async move {
             let pushed = bucket
-                .command(push(name, value, delay), &options)
+                .command(push(name, value, delay, traceparent), &options)
                 .await
                 .and_then(|id| numbers(&id));
             pushed
@@ -423,11 +474,14 @@ impl ClaimJob {
                     bucket,
                     name,
                     attempts_max,
+                    backoff,
                 },
             lease,
             wait,
         } = self;
         check_ttl("lease", lease)?;
+        check_delay(delay_ms(backoff))
+            .map_err(|_| Error::invalid("backoff exceeds ten years: check its unit"))?;
         if attempts_max == 0 {
             return Err(Error::invalid(
                 "max_attempts=0: a job needs at least one attempt",
@@ -443,14 +497,8 @@ impl ClaimJob {
             };
             guard
         };
-        let [head, value] = guard.deliver()?;
-        let job = job(&head, &value)?;
-        Ok(Some(Claim {
-            guard,
-            id: job.id,
-            value: job.value,
-            attempts: job.attempts,
-        }))
+        let job = Job::read(&guard.deliver()?)?;
+        Ok(Some(Claim::new(guard, job, backoff)))
     }
 }
 
@@ -459,88 +507,5 @@ impl IntoFuture for ClaimJob {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move { self.run().await.map_err(|error| error.during("claim")) })
-    }
-}
-
-impl Claim {
-    /// Returns the id of the job, which is the same in each attempt. No job of any other queue has it.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        &self.id
-    }
-
-    /// Returns the value of the job.
-    #[must_use]
-    pub fn value(&self) -> &Bytes {
-        &self.value
-    }
-
-    /// Returns how often the job has been delivered, including this time.
-    #[must_use]
-    pub fn attempts(&self) -> u32 {
-        self.attempts
-    }
-
-    /// Checks that this process still holds the job.
-    ///
-    /// # Errors
-    /// `ConditionFailed` once the lease is lost or the claim has ended. Another worker may have the job then.
-    pub fn check(&self) -> Result<()> {
-        self.guard.check().map_err(|error| error.during("claim"))
-    }
-
-    /// Lets `done` also claim the next job, which saves a write. [`Queue::jobs`] calls this. The next claim of this store
-    /// with the same options gets that job. It goes back after 100 ms without one, or if `release` or `stop` follows `done`.
-    pub fn prefetch_next(&self) {
-        self.guard.want_prefetch();
-    }
-
-    /// Deletes the job. Of `done` and `release`, only the first call counts.
-    ///
-    /// # Errors
-    /// `ConditionFailed` if the lease was lost, so that the job is delivered again. After any other error, the
-    /// request is repeated in the background.
-    pub fn done(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            self.guard
-                .finish(Ending::Done, 0)
-                .await
-                .map_err(|error| error.during("done"))
-        })
-    }
-
-    /// Gives the job back, to be delivered again after a delay. After its last attempt, it is dead instead.
-    ///
-    /// # Errors
-    /// `InvalidArgument` if the delay exceeds ten years. Otherwise the same as for `done`.
-    pub fn release(&self, delay: Duration) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let released = async {
-                ringkeep_commands::check_delay(delay_ms(delay))?;
-                self.guard.undo_prefetch().await;
-                self.guard.finish(Ending::Released, delay_ms(delay)).await
-            };
-            released.await.map_err(|error| error.during("release"))
-        })
-    }
-
-    /// Gives the job back because its worker was told to stop. That is no attempt, unless it happens more than 25 times.
-    ///
-    /// # Errors
-    /// The same as for `done`.
-    pub fn stop(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            self.guard.undo_prefetch().await;
-            self.guard
-                .finish(Ending::Stopped, 0)
-                .await
-                .map_err(|error| error.during("release"))
-        })
-    }
-
-    /// Gives the job back without counting the attempt. Only for the bindings, if a canceled call has claimed it.
-    #[doc(hidden)]
-    pub fn unseen(&self) {
-        self.guard.end(Ending::Unseen, 0);
     }
 }

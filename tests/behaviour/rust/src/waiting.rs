@@ -17,7 +17,7 @@ use crate::world::World;
 pub(crate) const STEPS: [&str; 20] = [
     "get_or_set", "rate_limit", "push", "claim", "check_claim", "done", "give_back", "queue_stats", "dead_jobs",
     "retry_job", "discard_job", "delete_queue", "watch_keys", "subscribe", "publish", "next", "close_feed", "mirror",
-    "mirror_get", "mirror_sync",
+    "mirror_get", "mirror_sync", "fail_job",
 ];
 const ABSENT: Gave = Gave::Value(None);
 
@@ -144,13 +144,17 @@ async fn about_queues(
         "lease_ms",
         "wait_ms",
         "max_attempts",
+        "backoff_ms",
     ])?;
     let mut queue = bucket.queue(step.bytes("queue")?);
     if let Some(most) = step.number("max_attempts") {
         queue = queue.max_attempts(most);
     }
-    let job = |value: &Bytes, attempts: u32| {
-        Gave::Fields(json!({"value": text(value), "attempts": attempts}))
+    if let Some(backoff) = step.time("backoff_ms") {
+        queue = queue.backoff(backoff);
+    }
+    let job = |value: &Bytes, attempts: u32, error: Option<&str>| {
+        Gave::Fields(json!({"value": text(value), "attempts": attempts, "error": error}))
     };
     let counted = |found: bool| Gave::Count(u64::from(found).into());
     Ok(match step.op.as_str() {
@@ -168,7 +172,7 @@ async fn about_queues(
             }
             claim.await.map(|claim| {
                 let Some(claim) = claim else { return ABSENT };
-                let gave = job(claim.value(), claim.attempts());
+                let gave = job(claim.value(), claim.attempts(), claim.error());
                 handles.claims.insert(name.to_owned(), claim);
                 gave
             })
@@ -181,8 +185,9 @@ async fn about_queues(
         "dead_jobs" => {
             let dead = queue.dead(None, 1).await;
             dead.map(|dead| {
-                dead.first()
-                    .map_or(ABSENT, |first| job(&first.value, first.attempts))
+                dead.first().map_or(ABSENT, |first| {
+                    job(&first.value, first.attempts, first.error.as_deref())
+                })
             })
         }
         "retry_job" => queue
@@ -202,7 +207,9 @@ async fn about_queues(
 }
 
 async fn about_handles(handles: &Handles, step: &Step) -> Result<Outcome, String> {
-    step.only(&["claim", "feed", "mirror", "key", "delay_ms", "wait_ms"])?;
+    step.only(&[
+        "claim", "value", "feed", "mirror", "key", "delay_ms", "wait_ms",
+    ])?;
     let claim = named(&handles.claims, step, "claim");
     let feed = named(&handles.feeds, step, "feed");
     let mirror = named(&handles.mirrors, step, "mirror");
@@ -210,6 +217,10 @@ async fn about_handles(handles: &Handles, step: &Step) -> Result<Outcome, String
     Ok(match step.op.as_str() {
         "check_claim" => claim?.check().map(|()| Gave::Nothing),
         "done" => claim?.done().await.map(|()| Gave::Nothing),
+        "fail_job" => claim?
+            .fail(step.text("value")?)
+            .await
+            .map(|()| Gave::Nothing),
         "give_back" => claim?
             .release(step.time("delay_ms").unwrap_or_default())
             .await

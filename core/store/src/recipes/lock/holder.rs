@@ -14,8 +14,9 @@ use futures_util::future::join_all;
 use super::life::{Life, Next, Reply, Request, Status};
 use crate::bucket::Bucket;
 use crate::options::{WriteOptions, expiry, milliseconds};
+use crate::recipes::queue::{delay_ms, split_head};
 use crate::recipes::waiters::Waiter;
-use crate::strong::{no_reply, numbers, transact};
+use crate::strong::{no_reply, transact};
 use crate::version::Version;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -87,6 +88,8 @@ struct Progress {
     undelivered: Option<[commands::Reply; 2]>,
     /// How the claim ends, with a delay in milliseconds.
     ending: Option<(Ending, u64)>,
+    /// Why the job has failed.
+    error: Option<Bytes>,
     /// Whether the leader has confirmed that ending.
     is_finished: bool,
     /// Whether a request for it got no answer.
@@ -284,6 +287,13 @@ impl Guard {
         Err(Error::new(ErrorKind::ConditionFailed, text))
     }
 
+    /// Notes why the job has failed, and returns when to deliver it again, in milliseconds: after most of `pause`.
+    pub(crate) fn note_failure(&self, error: &str, pause: Duration) -> u64 {
+        let error = commands::JobNotes::shortened(error).to_owned();
+        self.0.progress.lock().error = Some(error.into());
+        delay_ms(Backoff::jitter(pause, self.0.env()))
+    }
+
     /// Stops the renewals. The background task sends the ending.
     pub(crate) fn end(&self, ending: Ending, delay_ms: u64) {
         self.0.end(Some((ending, delay_ms)));
@@ -312,11 +322,6 @@ impl Guard {
         {
             // The store has given the job back when it closed.
             return Err(closed());
-        }
-        if delay_ms > 0 && first_ending == Some((Ending::Released, 0)) {
-            return Err(Error::invalid(
-                "the job was given back already, without a delay: release it inside its block",
-            ));
         }
         let is_job = holder.is_job();
         match holder.status() {
@@ -524,6 +529,13 @@ impl Holder {
             };
             let result = holder.call(&request, deadline).await;
             let reply = holder.reply(&result);
+            if result
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::StorageFull)
+            {
+                // A full node takes the job back, but not its error.
+                holder.progress.lock().error = None;
+            }
             if let (
                 Request::Delete(_),
                 Reply::Failed {
@@ -599,7 +611,10 @@ impl Holder {
                 let (ending, delay_ms) = progress.ending.unwrap_or((unasked, 0));
                 match request {
                     Request::Renew(_) => Command::Extend.call([key, lease]),
-                    _ => Command::Finish.call([key, lease, pack([ending as u64, delay_ms])]),
+                    _ => {
+                        let arguments = [key, lease, pack([ending as u64, delay_ms])];
+                        Command::Finish.call(arguments.into_iter().chain(progress.error.clone()))
+                    }
                 }
             }
             (Subject::Job { attempts_max }, _) => Command::Claim.call([
@@ -668,7 +683,7 @@ impl Holder {
     }
 
     fn receive_job(&self, job: [commands::Reply; 2]) -> Result<()> {
-        let [due, serial, _] = numbers(&job[0])?;
+        let ([due, serial, _], _) = split_head(&job[0])?;
         let mut progress = self.progress.lock();
         progress.job = Some([due, serial]);
         progress.undelivered = Some(job);

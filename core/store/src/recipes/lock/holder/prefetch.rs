@@ -70,9 +70,9 @@ impl Guard {
         self.0.progress.lock().prefetch = Prefetch::Wanted;
     }
 
-    /// Gives back the job that this holder has prefetched, unless a claim has taken it.
+    /// Gives back the job that this holder has prefetched, unless a claim has taken it. It prefetches no other.
     pub(crate) async fn undo_prefetch(&self) {
-        let prefetch = self.0.progress.lock().prefetch;
+        let prefetch = std::mem::take(&mut self.0.progress.lock().prefetch);
         if let Some(next) = self
             .0
             .bucket

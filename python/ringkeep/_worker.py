@@ -1,0 +1,204 @@
+"""Workers and loops over jobs, for the API with threads.
+
+The caller of `work` waits for jobs. Each starts a thread, which goes on with further jobs until none is ready. So an
+idle worker has one waiting claim, and a busy one gets each job with the end of the one before.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import inspect
+import logging
+import signal
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from . import _replica
+from ._callbacks import finished
+from ._ringkeep import Claim, Queue
+from ._types import Seconds
+from .errors import Closed, Error, InvalidArgument
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+T = TypeVar("T")
+
+#: The seconds after which a waiting main thread runs the handlers of signals that another thread has received.
+_SIGNAL_INTERVAL = 0.1
+_logger = logging.getLogger("ringkeep.worker")
+
+
+def is_stop(error: BaseException, /) -> bool:
+    """Whether an exception means that the worker was told to stop, and not that its job has failed."""
+    if isinstance(error, SystemExit):
+        return error.code in (None, 0, 128 + signal.SIGINT, 128 + signal.SIGTERM)
+    asyncio = sys.modules.get("asyncio")
+    return isinstance(error, KeyboardInterrupt) or asyncio is not None and isinstance(error, asyncio.CancelledError)
+
+
+def describe(error: object, /) -> str:
+    """The text that a failed job keeps."""
+    text = type(error).__qualname__
+    with suppress(Exception):
+        text = error if isinstance(error, str) else f"{text}: {error}".removesuffix(": ")
+    return text.encode(errors="backslashreplace").decode()
+
+
+def log_failure(id: str, attempts: int, /) -> None:
+    """Logs the exception that is being handled."""
+    _logger.exception("job %s has failed in attempt %d", id, attempts)
+
+
+def log_unfinished(id: str, error: BaseException, /) -> None:
+    """Logs the error of `done` in a loop, which goes on."""
+    _logger.warning("job %s has succeeded, but may run again: %s", id, error)
+
+
+def prepare(handler: object, concurrency: object, /) -> None:
+    """Checks the arguments of `work`, and lets SIGTERM stop it."""
+    if not callable(handler):
+        raise InvalidArgument(f"the handler is {type(handler).__name__}: pass a function of the job")
+    if type(concurrency) is not int or concurrency < 1:
+        raise InvalidArgument("concurrency must be an int of at least 1")
+    _replica.handle_sigterm()
+
+
+def jobs(queue: Queue[T], /, *, lease: Seconds = 30, wait: Seconds | None = None) -> Iterator[Claim[T]]:
+    """Claims one job after the other."""
+    _replica.handle_sigterm()
+    with suppress(Closed):
+        while job := queue._next(lease, wait):
+            # A job that nobody has looked at would return at once, and for ever.
+            _ = job.id
+            try:
+                yield job
+            except GeneratorExit:
+                job._leave_loop()
+                raise
+            del job
+
+
+def work(
+    queue: Queue[T],
+    handler: Callable[[Claim[T]], object],
+    /,
+    *,
+    concurrency: int = 8,
+    lease: Seconds = 30,
+    wait: Seconds | None = None,
+) -> None:
+    """Runs the handler for each job."""
+    prepare(handler, concurrency)
+    _Worker(queue, handler, lease).run(concurrency, wait)
+
+
+class _Worker(Generic[T]):
+    def __init__(self, queue: Queue[T], handler: Callable[[Claim[T]], object], lease: Seconds) -> None:
+        self._queue = queue
+        self._handler = handler
+        self._lease = lease
+        self._context = contextvars.copy_context()
+        self._coroutines = _EventLoop()
+        self._is_stopping = False
+        self._threads: set[threading.Thread] = set()
+        self._ended = threading.Condition()
+
+    def run(self, concurrency: int, wait: Seconds | None) -> None:
+        try:
+            with suppress(Closed):
+                while job := self._queue._next(self._lease, wait):
+                    thread = threading.Thread(target=self._drain, args=[job], name="ringkeep-worker", daemon=True)
+                    with self._ended:
+                        thread.start()
+                        self._threads.add(thread)
+                    self._await_fewer_than(concurrency)
+            self._await_fewer_than(1)
+        except SystemExit:
+            self._is_stopping = True
+            if not _replica.is_exit_due():
+                self._await_fewer_than(1)
+            raise
+        except BaseException:
+            self._is_stopping = True
+            self._await_fewer_than(1)
+            raise
+        finally:
+            self._coroutines.close()
+
+    def _await_fewer_than(self, threads: int) -> None:
+        with self._ended:
+            while len(self._threads) >= threads:
+                self._ended.wait(_SIGNAL_INTERVAL)
+
+    def _drain(self, job: Claim[T] | None) -> None:
+        try:
+            # If an error lasts, the waiting claim raises it.
+            with suppress(Error):
+                while job:
+                    self._context.copy().run(self._handle, job)
+                    if self._is_stopping:
+                        return job._leave_loop()
+                    job = self._queue._next(self._lease, 0)
+        finally:
+            with self._ended:
+                self._threads.discard(threading.current_thread())
+                self._ended.notify()
+
+    def _handle(self, job: Claim[T]) -> None:
+        try:
+            with job:
+                result = call(self._handler, job)
+                finished(call(self._coroutines.run, result) if inspect.isawaitable(result) else result)
+        except Exception:
+            log_failure(job.id, job.attempts)
+
+
+def call(function: Callable[[Any], object], argument: object, /) -> object:
+    """Calls a handler in a thread. No signal arrives there, so each exception is a failure, even `SystemExit`."""
+    try:
+        return function(argument)
+    except BaseException as error:
+        # A future of asyncio refuses `StopIteration`.
+        if isinstance(error, Exception) and not isinstance(error, StopIteration):
+            raise
+        raise RuntimeError(f"the handler has raised {describe(error)}") from error
+
+
+class _EventLoop:
+    """Runs the coroutines of one worker. They share a loop, because the clients that they use belong to one."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._loop: AbstractEventLoop | None = None
+
+    def run(self, awaitable: Awaitable[object]) -> object:
+        import asyncio
+
+        outcome: Future[object] = Future()
+
+        async def settle() -> None:
+            try:
+                outcome.set_result(await awaitable)
+            except BaseException as error:
+                outcome.set_exception(error)
+
+        with self._lock:
+            if self._loop is None:
+                self._loop = asyncio.new_event_loop()
+                threading.Thread(target=self._serve, args=[self._loop], name="ringkeep-coroutines", daemon=True).start()
+        asyncio.run_coroutine_threadsafe(settle(), self._loop).result()
+        return outcome.result()
+
+    @staticmethod
+    def _serve(loop: AbstractEventLoop) -> None:
+        loop.run_forever()
+        loop.close()
+
+    def close(self) -> None:
+        if self._loop is not None:
+            self._loop.call_soon_threadsafe(self._loop.stop)
