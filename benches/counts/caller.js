@@ -22,10 +22,12 @@ async function tagLedBy(db, address) {
   }
 }
 
-// A worker that is one job behind. Going on with its loop ends that job.
+// A worker that is one job behind. The end of that job claims the next one.
+let held
 async function job(queue, jobs) {
   await queue.push(VALUE)
-  await jobs.next()
+  await held?.done()
+  held = (await jobs.next()).value
 }
 
 async function repeat({ callers, call }, count) {

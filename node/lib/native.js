@@ -53,7 +53,16 @@ function load() {
   const platform = platformName()
   const built = path.join(__dirname, '..', fileName())
   try {
-    return require(fs.existsSync(built) ? built : `ringkeep-${platform}`)
+    if (fs.existsSync(built)) return require(built)
+    // Tools that trace files, such as the build of Next.js, find only names that are written out.
+    if (platform === 'linux-x64-gnu') return require('ringkeep-linux-x64-gnu')
+    if (platform === 'linux-arm64-gnu') return require('ringkeep-linux-arm64-gnu')
+    if (platform === 'linux-x64-musl') return require('ringkeep-linux-x64-musl')
+    if (platform === 'linux-arm64-musl') return require('ringkeep-linux-arm64-musl')
+    if (platform === 'darwin-arm64') return require('ringkeep-darwin-arm64')
+    if (platform === 'darwin-x64') return require('ringkeep-darwin-x64')
+    if (platform === 'win32-x64') return require('ringkeep-win32-x64')
+    throw Object.assign(new Error('unknown platform'), { code: 'MODULE_NOT_FOUND' })
   } catch (cause) {
     const why = explain(cause, platform)
     if (why === undefined) throw cause

@@ -5,6 +5,7 @@
 const { constants } = require('node:os')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { isMainThread } = require('node:worker_threads')
+const { delayExit } = require('./next.js')
 const { native } = require('./operations.js')
 
 // pm2 and Fly.io stop a process with SIGINT.
@@ -36,6 +37,7 @@ async function terminate(signal) {
   native.beginTermination()
   // A handler of the application may only close its server, and expect the process to end.
   for (const node of replicas) node.unref()
+  if (native.wereWorkersStopped()) delayExit(awaitJobs)
   if (hasOwnHandler(signal)) return
   await Promise.all([stopWorkers(signal), awaitJobs()])
   process.exit(128 + constants.signals[signal])
@@ -72,8 +74,8 @@ function stopWorkers(signal) {
 }
 
 // The primary of a cluster usually loads this package, but opens no store.
-const isEphemeral = ['1', 'true', 'yes'].includes(process.env.RINGKEEP_EPHEMERAL?.toLowerCase())
+const isEphemeral = () => ['1', 'true', 'yes'].includes(String(process.env.RINGKEEP_EPHEMERAL).toLowerCase())
 const hasArchive = !['', 'none'].includes(process.env.RINGKEEP_ARCHIVE ?? '')
-if (isEphemeral || hasArchive || process.env.RINGKEEP_CONFIG) require('node:cluster').once('fork', prepare)
+if (isEphemeral() || hasArchive || process.env.RINGKEEP_CONFIG) require('node:cluster').once('fork', prepare)
 
-module.exports = { prepare, replicas }
+module.exports = { isEphemeral, prepare, replicas }

@@ -7,9 +7,10 @@ const { ClusterAdmin, metrics } = require('./admin.js')
 const { Bucket, INTERNAL } = require('./bucket.js')
 const { bytes, codecOf, typeName } = require('./codec.js')
 const { IoError, invalid } = require('./errors.js')
+const next = require('./next.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
-const { prepare, replicas } = require('./replica.js')
+const { isEphemeral, prepare, replicas } = require('./replica.js')
 const { asyncDispose } = require('./strong.js')
 
 const DEFAULT_BUCKET = 'default'
@@ -151,6 +152,8 @@ async function fromEnv(path, o = {}) {
   const directory = path === undefined ? undefined : pathText(path)
   // A test may have replaced `process.env` by an object with values of any type.
   const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
+  if (next.isBuild(variables)) return open()
+  if (isEphemeral() && !variables.RINGKEEP_CONNECT) next.checkEarlyStart()
   if (o.wait !== undefined) variables.RINGKEEP_WAIT = String(o.wait)
   if (addon.wouldSaveAtClose(directory, variables)) prepare()
   return run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)

@@ -199,3 +199,15 @@ test('socket_io_serves_its_own_sockets_at_once', async (t) => {
   await close()
   await db.close()
 })
+
+test('a_touched_session_from_the_list_keeps_its_expiry_when_it_is_saved', async (t) => {
+  const db = await open()
+  t.after(() => db.close())
+  const store = new SessionStore(db)
+  const call = (name, ...args) => promisify(store[name]).apply(store, args)
+  const expiring = (time) => ({ cookie: { expires: new Date(Date.now() + time) } })
+  await call('set', 'ada', expiring(HOUR))
+  await call('touch', 'ada', expiring(3 * HOUR))
+  await call('set', 'ada', { ...(await call('all')).ada, role: 'editor' })
+  assert.ok(new Date((await call('get', 'ada')).cookie.expires) > Date.now() + 2 * HOUR)
+})

@@ -20,7 +20,7 @@ function take() {
 
 /** Takes the spans, and returns the operation of each, with its error if it has one. */
 function outcomes() {
-  return take().map(({ attributes }) => `${attributes['db.operation.name']} ${attributes['error.type'] ?? ''}`.trim())
+  return take().map(({ name, attributes }) => `${attributes['db.operation.name'] ?? name} ${attributes['error.type'] ?? ''}`.trim())
 }
 
 function textOf({ name, attributes, status, events }) {
@@ -153,14 +153,23 @@ test('locks_and_jobs_have_a_span_at_each_end', async (t) => {
   await db.lock('a', {}, () => assert.rejects(db.lock('a', { wait: 0 }, fail), ConditionFailedError))
   await (await db.lock('a')).release()
   assert.deepEqual(outcomes(), ['lock', 'lock CONDITION_FAILED', 'lock.release', 'lock', 'lock.release'])
-  const queue = db.queue('mail')
+  const queue = db.queue('mail', { backoff: 0 })
   assert.equal(await queue.claim({}, fail), undefined)
   await queue.push('1')
   await assert.rejects(queue.claim({}, fail), RangeError)
-  assert.deepEqual(outcomes(), ['queue.claim', 'queue.push', 'queue.claim', 'job.release'])
+  assert.deepEqual(outcomes(), ['claim mail', 'send mail', 'claim mail', 'process mail RangeError', 'fail mail'])
   for await (const job of queue.jobs({ wait: 0 })) await job.done()
   for await (const _ of queue.dead()) assert.fail()
-  assert.deepEqual(outcomes(), ['queue.claim', 'job.done', 'queue.claim', 'queue.dead'])
+  assert.deepEqual(outcomes(), ['done mail', 'queue.dead'])
+})
+
+test('the_span_of_a_job_links_to_its_push_and_is_the_parent_of_its_work', async (t) => {
+  const db = await store(t)
+  await db.transaction((steps) => steps.push('mail', '1'))
+  await db.queue('mail').work(() => db.getOrSet('k', () => request('own', async () => 'v')), { wait: 0 })
+  const [push, own, computing, job] = take()
+  assert.deepEqual([job.name, job.kind, job.links[0].context.spanId], ['process mail', SpanKind.CONSUMER, push.spanContext().spanId])
+  assert.deepEqual([own.parentSpanContext, computing.parentSpanContext], [computing.spanContext(), job.spanContext()])
 })
 
 test('a_store_without_traces_does_not_load_opentelemetry', () => {

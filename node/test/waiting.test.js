@@ -3,7 +3,8 @@
 // disposal and codecs. The behaviour suite has their results.
 
 const assert = require('node:assert/strict')
-const { getEventListeners } = require('node:events')
+const { spawn } = require('node:child_process')
+const { getEventListeners, once } = require('node:events')
 const fs = require('node:fs')
 const os = require('node:os')
 const path = require('node:path')
@@ -42,22 +43,64 @@ async function waits(db, signal) {
 
 describe('queues', () => {
   test('a_function_finishes_its_job_or_gives_it_back', async (t) => {
-    const mail = (await opened(t)).json.queue('mail')
+    const mail = (await opened(t)).json.queue('mail', { backoff: 0 })
     const id = await mail.push({ to: 'ada' })
-    await assert.rejects(mail.claim({ wait }, async () => assert.fail('no server')), /no server/)
-    assert.deepEqual(await mail.claim({ wait }, async (job) => ({ ...job })), { id, value: { to: 'ada' }, attempts: 2 })
+    await assert.rejects(mail.claim({ wait }, () => Promise.reject(new Error('no server'))), /no server/)
+    assert.deepEqual(await mail.claim({ wait }, async (job) => ({ ...job })), { id, value: { to: 'ada' }, attempts: 2, error: 'Error: no server' })
     assert.equal(await mail.claim({}, () => assert.fail('there is no job')), undefined)
     assert.deepEqual(await mail.stats(), { waiting: 0, claimed: 0, dead: 0, age: 0 })
   })
 
   test('disposal_gives_a_job_back_unless_it_is_done', async (t) => {
-    const mail = (await opened(t)).db.queue('mail')
+    const mail = (await opened(t)).db.queue('mail', { backoff: 0 })
     await mail.push('a')
     await (await mail.claim({ wait }))[Symbol.asyncDispose]()
     const job = await mail.claim({ wait })
     await job.done()
     await job[Symbol.asyncDispose]()
     assert.deepEqual([job.attempts, (await mail.stats()).waiting], [2, 0])
+  })
+
+  test('a_worker_claims_only_what_it_runs_and_repeats_failed_jobs', async (t) => {
+    const mail = (await opened(t)).json.queue('mail', { backoff: 0 })
+    for (let number = 0; number < 12; number++) await mail.push(number)
+    const [claimed, sent, errors] = [[], [], []]
+    let start
+    const together = new Promise((resolve) => (start = resolve))
+    const handle = async ({ value, attempts }) => {
+      if (claimed.push((await mail.stats()).claimed) === 3) start()
+      await together
+      if (attempts === 1 || value === 7) throw new Error(`attempt ${attempts}`)
+      sent.push(value)
+    }
+    await mail.work(handle, { concurrency: 3, wait: 0, onError: (error) => errors.push(error) })
+    assert.deepEqual([Math.max(...claimed), sent.length, errors.length], [3, 11, 16])
+    assert.equal((await mail.dead().next()).value.error, 'Error: attempt 5')
+  })
+
+  test('sigterm_lets_the_running_job_end_and_claims_no_other', { skip: process.platform === 'win32' }, async (t) => {
+    const { db } = await opened(t, undefined, { listen: '127.0.0.1:0', create: true })
+    const mail = db.queue('mail')
+    for (const value of ['first', 'second']) await mail.push(value)
+    // The inner worker returns once all must stop.
+    const code = `require('..').connect('ringkeep://${db.address}', { timeout: ${wait} }).then((db) =>
+      db.queue('mail').work(() => (console.log('began'), db.queue('empty').work(() => {})), { concurrency: 1 }))`
+    const worker = spawn(process.execPath, ['-e', code], { cwd: __dirname })
+    await once(worker.stdout, 'data')
+    worker.kill()
+    await once(worker, 'exit')
+    assert.deepEqual(await mail.claim({}, (job) => [String(job.value), job.attempts]), ['second', 1])
+    assert.deepEqual(await mail.stats(), { waiting: 0, claimed: 0, dead: 0, age: 0 })
+  })
+
+  test('an_own_codec_converts_values_changes_and_jobs', async (t) => {
+    const { db } = await opened(t)
+    const numbers = db.bucket('default', { codec: { encode: String, decode: (bytes) => BigInt(String(bytes)) } })
+    await numbers.put('k', 1n)
+    await numbers.queue('q').push(await numbers.update('k', (old) => old + 1n))
+    assert.deepEqual([(await numbers.mirror()).get('k'), await numbers.queue('q').claim({}, (job) => job.value)], [2n, 2n])
+    await db.put('k', 'no number')
+    await assert.rejects(numbers.get('k'), (error) => error.cause instanceof SyntaxError)
   })
 
   test('jobs_that_do_not_fit_the_codec_die_and_can_be_listed', async (t) => {
@@ -271,7 +314,7 @@ describe('every wait', () => {
   })
 })
 
-test('a_loop_finishes_each_job_and_close_waits_for_the_last', async (t) => {
+test('close_ends_a_loop_and_waits_for_its_job', async (t) => {
   const { db, json } = await opened(t)
   const mail = json.queue('mail')
   for (const value of [1, 2, 3]) await mail.push(value)
@@ -281,6 +324,7 @@ test('a_loop_finishes_each_job_and_close_waits_for_the_last', async (t) => {
     if (job.value === 2) closing = db.close({ timeout: wait })
     const stats = await mail.stats()
     waiting.push([stats.waiting, stats.claimed])
+    await job.done()
   }
   await closing
   assert.deepEqual(waiting, [[2, 1], [1, 1]])

@@ -38,7 +38,7 @@ class Recorder:
 
     def outcomes(self) -> list[str]:
         """Takes the spans, and returns the operation of each, with its error if it has one."""
-        attributes = [span.attributes for span in self.take()]
+        attributes = [{"db.operation.name": span.name, **span.attributes} for span in self.take()]
         return [f"{each['db.operation.name']} {each.get('error.type', '')}".strip() for each in attributes]
 
 
@@ -146,7 +146,7 @@ def test_a_failed_call_has_the_type_of_its_error_and_no_message(api: Sync | Aio,
 def test_keys_are_recorded_on_request_and_values_never(api: Sync | Aio, store: Any, spans: Recorder) -> None:
     view = spans.traced(store, keys=True)
     api.done(view.put(b"user:\xff", "secret"))
-    api.done(view.queue("mail").push("secret"))
+    api.done(view.queue("mail", backoff=0).push("secret"))
     api.done(view.queue(memoryview(b"mail")).push("secret"))
     assert [span.attributes.get("db.query.text") for span in spans.take()] == ["put user:\\xff", "queue.push mail", None]
 
@@ -176,8 +176,17 @@ def test_a_traced_store_has_the_operators_and_the_type_of_its_store(spans: Recor
     assert spans.outcomes() == ["put", "get", "read", "scan", "delete", "get", "count", "scan"]
 
 
-RECIPES = ["lock", "lock CONDITION_FAILED", "lock.release", "queue.push", "queue.claim", "job.release"]
-RECIPES += ["queue.claim", "job.done", "queue.claim", "queue.dead"]
+RECIPES = ["lock", "lock CONDITION_FAILED", "lock.release", "send mail", "claim mail", "fail mail"]
+RECIPES += ["process mail ZeroDivisionError", "done mail", "process mail", "queue.dead"]
+
+
+def test_the_span_of_a_job_links_to_its_push_and_is_the_parent_of_its_work(api: Sync | Aio, store: Any, spans: Recorder) -> None:
+    api.done(store.queue("mail").push("1"))
+    api.done(store.queue("mail").work(lambda job: store.get_or_set("k", lambda: spans.tracer.start_span("own").end() or "v"), wait=0))
+    send, own, computing, _, process = spans.take()
+    assert (send.kind, process.kind, process.name) == (SpanKind.PRODUCER, SpanKind.CONSUMER, "process mail")
+    assert [link.context.span_id for link in process.links] == [send.context.span_id]
+    assert (own.parent, computing.parent) == (computing.context, process.context)
 
 
 def test_locks_and_jobs_have_a_span_at_each_end(db: ringkeep.Node, spans: Recorder) -> None:
@@ -185,7 +194,7 @@ def test_locks_and_jobs_have_a_span_at_each_end(db: ringkeep.Node, spans: Record
     with view.lock("a") as lock, pytest.raises(errors.ConditionFailed):
         lock.check()
         view.lock("a", wait=0)
-    queue = view.queue("mail")
+    queue = view.queue("mail", backoff=0)
     queue.push("1")
     with pytest.raises(ZeroDivisionError), queue.claim():
         1 / 0
@@ -202,13 +211,14 @@ def test_locks_and_jobs_of_asyncio_have_a_span_at_each_end(spans: Recorder) -> N
             async with view.lock("a"):
                 with pytest.raises(errors.ConditionFailed):
                     await view.lock("a", wait=0)
-            queue = view.queue("mail")
+            queue = view.queue("mail", backoff=0)
             await queue.push("1")
             with pytest.raises(ZeroDivisionError):
                 async with await queue.claim():
                     1 / 0
             async for job in queue.jobs(wait=0):
-                await job.done()
+                async with job:
+                    await job.done()
             assert [job async for job in queue.dead()] == []
             assert spans.outcomes() == RECIPES
 
@@ -219,7 +229,7 @@ def test_locks_and_jobs_of_asyncio_have_a_span_at_each_end(spans: Recorder) -> N
             await view.put("b", "1")
             assert (await anext(view.watch("b"))).value == b"1"
             assert b"b" in [key async for key in view]
-            assert spans.outcomes() == ["queue.claim CancelledError", "put", "watch", "scan"]
+            assert spans.outcomes() == ["claim mail CancelledError", "put", "watch", "scan"]
 
     asyncio.run(main())
 

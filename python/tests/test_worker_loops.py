@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import signal
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -75,7 +78,7 @@ def test_an_async_loop_finishes_its_jobs_and_a_cancellation_is_no_attempt() -> N
                 async for job in mail.jobs():
                     async with job:
                         raise asyncio.CancelledError
-            assert [job.value async for job in mail.jobs(wait=0)] == [b"job"]
+            assert [await job.done() async for job in mail.jobs(wait=0)] == [None]
             assert (await mail.stats())[:3] == (0, 0, 0)
 
     asyncio.run(main())
@@ -86,7 +89,8 @@ def test_the_job_that_done_has_claimed_returns_unless_the_loop_takes_it(node: ri
     for value in "abcd":
         queue.push(value)
     jobs = queue.jobs()
-    assert [next(jobs).value, (job := next(jobs)).value] == [b"a", b"b"]
+    next(jobs).done()
+    assert (job := next(jobs)).value == b"b"
     job.done()
     with ringkeep.connect(f"ringkeep://{node.address}", timeout=TIMEOUT) as other:
         claims = [other.queue("mail").claim(wait=TIMEOUT) for _ in range(2)]
@@ -106,3 +110,94 @@ def test_done_claims_no_job_that_could_die_unseen(node: ringkeep.Node, value: st
     jobs = queue.jobs()
     next(jobs).done()
     assert queue.stats()[:3] == (1, 0, 0)
+
+
+def test_a_loop_ends_no_job_and_a_second_end_is_an_error(node: ringkeep.Node) -> None:
+    mail = node.queue("mail", max_attempts=1)
+    mail.push("first"), mail.push("second")
+    first, second = mail.jobs(wait=0)
+    assert mail.stats()[:3] == (0, 2, 0)
+    with first:
+        first.done()
+    with pytest.raises(ringkeep.errors.InvalidArgument, match="ended already"), first:
+        pass
+    with pytest.raises(OSError), second:
+        raise OSError("é" * 1000)
+    assert [job.error for job in mail.dead()] == ["OSError: " + "é" * 495]
+
+
+@pytest.mark.parametrize("api", ["threads", "asyncio"])
+@pytest.mark.parametrize("is_coroutine", [False, True])
+def test_a_worker_claims_only_what_it_runs_and_repeats_failed_jobs(node: ringkeep.Node, api: str, is_coroutine: bool) -> None:
+    for number in range(12):
+        node.queue("mail").push(str(number))
+    together = threading.Barrier(3)
+    claimed = []
+
+    def handle(job: ringkeep.Claim[bytes]) -> None:
+        if int(job.value) < 3 and job.attempts == 1:
+            together.wait(TIMEOUT)
+        claimed.append(node.queue("mail").stats().claimed)
+        if job.attempts == 1 or job.value == b"7":
+            raise OSError(f"attempt {job.attempts}")
+        node.incr("sent")
+
+    async def handle_later(job: ringkeep.Claim[bytes]) -> None:
+        await asyncio.to_thread(handle, job)
+
+    async def main() -> None:
+        async with ringkeep.aio.connect(f"ringkeep://{node.address}", timeout=TIMEOUT) as db:
+            await db.queue("mail", backoff=0).work(handler, concurrency=3, wait=0)
+
+    handler = handle_later if is_coroutine else handle
+    if api == "asyncio":
+        asyncio.run(main())
+    else:
+        node.queue("mail", backoff=0).work(handler, concurrency=3, wait=0)
+    assert max(claimed) == 3 and node["sent"] == b"11"
+    assert [job[1:] for job in node.queue("mail").dead()] == [(b"7", 5, "OSError: attempt 5")]
+
+
+WORKER = """
+import asyncio, ringkeep, sys, threading
+mail = ringkeep.connect(sys.argv[1], timeout=120).queue("mail")
+def handle(job):
+    print("began", flush=True)
+    # Returns once the workers of this process must stop.
+    list(ringkeep.open().queue("empty").jobs())
+async def main():
+    await (await ringkeep.aio.connect(sys.argv[1], timeout=120)).queue("mail").work(handle, concurrency=1)
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGTERM")
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "mail.work(handle, concurrency=1)",
+        "asyncio.run(main())",
+        "for job in mail.jobs():\n with job: handle(job)",
+        "threading.Thread(target=lambda: mail.work(handle, concurrency=1)).start(); threading.Event().wait()",
+    ],
+)
+def test_sigterm_lets_the_running_job_end_and_claims_no_other(node: ringkeep.Node, loop: str) -> None:
+    mail = node.queue("mail")
+    mail.push("first"), mail.push("second")
+    with subprocess.Popen([sys.executable, "-c", WORKER + loop, f"ringkeep://{node.address}"], stdout=subprocess.PIPE) as worker:
+        assert worker.stdout.readline() == b"began\n"
+        worker.terminate()
+        assert worker.wait(TIMEOUT) in (0, -signal.SIGTERM, 128 + signal.SIGTERM)
+    assert mail.stats()[:3] == (1, 0, 0)
+    job = mail.claim()
+    assert job and (job.value, job.attempts) == (b"second", 1)
+    job.done()
+
+
+def test_an_own_codec_converts_values_changes_and_jobs(node: ringkeep.Node) -> None:
+    numbers = node.bucket("default", codec=(str, lambda data: complex(data.decode())))
+    numbers["k"] = 1j
+    assert numbers.update("k", lambda old: old * 2) == next(numbers.watch("k")).value == numbers.mirror()["k"] == 2j
+    node.queue("mail").push("no number")
+    numbers.queue("mail", max_attempts=1).work(lambda job: job.value, wait=0)
+    [dead] = numbers.queue("mail").dead()
+    assert dead.value == b"no number" and dead.error.startswith("ValueError")

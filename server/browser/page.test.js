@@ -100,6 +100,39 @@ test('changes appear while a prefix is watched', async () => {
   await reads('#change-rows', 'deleted')
 })
 
+const HOSTILE = '<img src=x onerror="console.error(1)">'
+
+test('keys are browsed by prefix, as plain text', async () => {
+  program('put', `user:${HOSTILE}\u202e`, HOSTILE.repeat(500), '--ttl', '10h')
+  const browse = async (prefix) => {
+    await page.locator('#keys-form [name=prefix]').fill(prefix)
+    await page.locator('#bucket-rows').getByRole('button', { name: 'default', exact: true }).click()
+  }
+  await browse('user:')
+  await reads('#keys-rows', `user:${HOSTILE}\\u{202e}`)
+  assert.match(await text('#keys-rows'), /19 kB\s+in 10 h/)
+  assert.strictEqual(await page.locator('main img').count(), 0)
+  await browse('key-')
+  await page.getByRole('button', { name: 'Next keys' }).click()
+  await page.locator('#keys-rows tr').nth(39).waitFor()
+  await page.getByRole('button', { name: 'Count all keys of default' }).click()
+  await reads('#bucket-rows td', /^41$/)
+  await reads('tr[data-member="2"] [data-label="Memory"]', process.platform === 'linux' ? 'MB' : '–')
+})
+
+test('dead jobs are shown, retried and discarded', async () => {
+  await page.getByRole('button', { name: 'Show 2' }).click()
+  await reads('#dead-rows', '<b>no server</b>')
+  await picture('data')
+  await page.getByRole('button', { name: 'Retry job' }).first().click()
+  await page.getByRole('button', { name: 'Show 1' }).waitFor()
+  await page.getByRole('button', { name: 'Discard job' }).click()
+  await page.locator('#confirm').click()
+  await page.locator('#dead-rows tr').waitFor({ state: 'detached' })
+  const [{ waiting, dead }] = JSON.parse(program('queues', '--json'))
+  assert.deepStrictEqual([waiting, dead], [1, 0])
+})
+
 test('the leader of a partition is shown under the pointer', async () => {
   const { width, height } = await page.locator('#circle').boundingBox()
   for (let attempt = 0; attempt < 500; attempt++) {
@@ -217,6 +250,11 @@ test('the page needs a token, and commands need the role admin', async () => {
     await guest.keyboard.press('Enter')
   }
   await guest.locator('h1', { hasText: 'Every member is up' }).waitFor()
+  const statusOf = async (path, o) => {
+    const headers = { authorization: `Bearer ${TOKEN}`, 'content-type': 'application/json' }
+    return (await fetch(`${GUARDED}api/v1/${path}`, { headers, ...o })).status
+  }
+  assert.deepStrictEqual([await statusOf('keys'), await statusOf('discard', { method: 'POST', body: '{}' })], [200, 403])
   // This token allows viewing only, so the page asks for another one. The command continues with the new token.
   const lacks = (what) => guest.locator('#login[open] #lacking', { hasText: what }).waitFor()
   await guest.getByRole('button', { name: 'Repair…' }).click()

@@ -37,7 +37,9 @@ impl Trimmer {
     }
 }
 
-fn anonymous_bytes() -> Option<u64> {
+/// The resident memory of this process, without its mapped files. Only Linux tells it.
+#[must_use]
+pub fn anonymous_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status
         .lines()

@@ -34,7 +34,10 @@ pub use archive_changes::{
     CHANGES_PAGE_ITEMS_MAX, ChangedRecord, ChangesPage, CopyChanges, PolledCopies,
 };
 pub use events::{ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest};
-pub use explain::{Explain, Explanation, HeldRecord, Inspect, KeyState, ReadAnswer, ReplicaInfo};
+pub use explain::{
+    Explain, Explanation, FetchMemory, HeldRecord, Inspect, KeyState, MemoryUse, ReadAnswer,
+    ReplicaInfo,
+};
 pub use gossip::{Gossip, GossipDelta, GossipDeltaReply};
 pub use patch::Patch;
 pub use status::{AskStatus, MemberInfo, Persist, PersistReply, Status, StatusReply};
@@ -104,6 +107,8 @@ kinds! {
     39 => Watermark(Watermark),
     40 => PowerFailures(PowerFailures),
     41 => VerifyTopology(FetchTopology),
+    42 => FetchMemory(FetchMemory),
+    43 => MemoryReply(MemoryUse),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

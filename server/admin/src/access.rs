@@ -16,10 +16,24 @@ use super::answer::Refused;
 pub enum Right {
     /// Check whether the node is alive. Anyone who can connect may do that.
     Probe,
-    /// Read the cluster's state, metrics and keys.
+    /// Read the cluster's state and metrics.
     Watch,
+    /// Read keys, values and jobs.
+    Read,
+    /// Retry and discard jobs.
+    Write,
     /// Change members or start long operations.
     Administer,
+}
+
+impl Right {
+    fn role(self) -> AccessLevel {
+        match self {
+            Self::Probe | Self::Watch | Self::Read => AccessLevel::Reader,
+            Self::Write => AccessLevel::Writer,
+            Self::Administer => AccessLevel::Admin,
+        }
+    }
 }
 
 /// The access rules of one web server.
@@ -27,9 +41,9 @@ pub enum Right {
 pub(super) struct Access {
     /// Accepted hostnames, besides `localhost` and all IP addresses.
     names: Vec<String>,
-    /// The valid tokens. `None`: no token is needed to read, and `guarded` decides about admin requests.
+    /// The valid tokens. `None`: no token is needed to watch, and `guarded` decides about other requests.
     tokens: Option<Tokens>,
-    /// Why admin requests are denied if no tokens are configured. `None`: they are allowed.
+    /// Why requests for data and changes are denied if no tokens are configured. `None`: they are allowed.
     guarded: Option<&'static str>,
 }
 
@@ -72,14 +86,22 @@ impl Access {
             );
             return Err(Refused::new(StatusCode::MISDIRECTED_REQUEST, text));
         }
-        if right == Right::Administer {
+        if right >= Right::Write {
             check_own_page(host, headers)?;
-            if let (Some(reason), None) = (self.guarded, &self.tokens) {
-                let text = format!(
-                    "{reason}: to make changes, set tls.tokens and use a token with the role admin"
-                );
-                return Err(Refused::new(StatusCode::FORBIDDEN, text));
-            }
+        }
+        if let (Some(reason), None) = (self.guarded, &self.tokens)
+            && right >= Right::Read
+        {
+            let aim = if right == Right::Read {
+                "see data"
+            } else {
+                "make changes"
+            };
+            let text = format!(
+                "{reason}: to {aim}, set tls.tokens and use a token with the role {}",
+                right.role()
+            );
+            return Err(Refused::new(StatusCode::FORBIDDEN, text));
         }
         self.tokens
             .as_ref()
@@ -106,11 +128,7 @@ fn check_token(
     right: Right,
     headers: &HeaderMap,
 ) -> Result<Option<Grant>, Refused> {
-    let needed = if right == Right::Administer {
-        AccessLevel::Admin
-    } else {
-        AccessLevel::Reader
-    };
+    let needed = right.role();
     let shown = text(headers, &AUTHORIZATION)
         .strip_prefix("Bearer ")
         .unwrap_or_default();

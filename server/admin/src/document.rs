@@ -19,6 +19,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/plots.js"),
     include_str!("page/keys.js"),
     include_str!("page/changes.js"),
+    include_str!("page/data.js"),
     include_str!("page/page.js"),
 );
 

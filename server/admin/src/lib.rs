@@ -9,6 +9,7 @@
 mod access;
 mod answer;
 mod changes;
+mod data;
 mod document;
 #[cfg(test)]
 mod fuzz;
@@ -41,6 +42,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use access::Access;
 pub use access::Right;
 use changes::Changes;
+pub use data::escaped;
 use document::Document;
 use history::{History, INTERVAL};
 pub use queues::{QueueRow, queues};

@@ -8,8 +8,10 @@ use serde::Serialize;
 pub struct QueueRow {
     /// The name of its bucket.
     pub bucket: String,
-    /// Its name. Bytes that are not UTF-8 are replaced.
+    /// Its name. Invisible characters and invalid bytes are escaped.
     pub name: String,
+    /// Its exact name, in hexadecimal.
+    pub name_hex: String,
     /// The jobs that wait for a worker, including delayed ones.
     pub waiting: u64,
     /// The jobs that workers hold.
@@ -46,11 +48,13 @@ pub async fn queues(store: &Store, bucket: Option<&str>, limit: usize) -> Result
                 dead,
                 age,
             } = stats;
-            let name = String::from_utf8_lossy(&name).into();
+            let name_hex = ringkeep_base::hex::encode(&name);
+            let name = crate::escaped(&name, usize::MAX);
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             rows.push(QueueRow {
                 bucket: bucket.clone(),
                 name,
+                name_hex,
                 waiting,
                 claimed,
                 dead,

@@ -20,10 +20,11 @@ use serde_json::json;
 
 use super::access::Right;
 use super::answer::{self, Answer, Refused};
+use super::data;
 use super::{Peer, Shared, metrics, views};
 
-/// Maximum size of a request body. Bodies contain only the name of a bucket or member.
-const BODY_BYTES_MAX: usize = 4 << 10;
+/// Maximum size of a request body. Bodies contain only the name of a bucket, member or queue.
+const BODY_BYTES_MAX: usize = 9 << 10;
 /// The charge for a connection: its buffers and one response, which is sent before the next request is read.
 const CONNECTION_BYTES: usize = 256 << 10;
 
@@ -55,6 +56,12 @@ enum Endpoint {
     Events,
     Explain,
     Siblings,
+    Memory,
+    Keys,
+    Size,
+    DeadJobs,
+    RetryJob,
+    DiscardJob,
     Repair,
     Leave,
     Remove,
@@ -91,11 +98,11 @@ const fn document(path: &'static str, text: &'static str) -> Route {
     file(path, "text/plain; charset=utf-8", text)
 }
 
-const fn post(path: &'static str, endpoint: Endpoint) -> Route {
+const fn post(path: &'static str, right: Right, endpoint: Endpoint) -> Route {
     Route {
         method: "POST",
         path,
-        right: Right::Administer,
+        right,
         endpoint,
     }
 }
@@ -129,13 +136,19 @@ pub const ROUTES: &[Route] = &[
     get("/api/v1/buckets", Right::Watch, Endpoint::Buckets),
     get("/api/v1/caches", Right::Watch, Endpoint::Caches),
     get("/api/v1/queues", Right::Watch, Endpoint::Queues),
-    get("/api/v1/changes", Right::Watch, Endpoint::Changes),
+    get("/api/v1/changes", Right::Read, Endpoint::Changes),
     get("/api/v1/events", Right::Watch, Endpoint::Events),
     get("/api/v1/explain", Right::Watch, Endpoint::Explain),
     get("/api/v1/siblings", Right::Watch, Endpoint::Siblings),
-    post("/api/v1/repair", Endpoint::Repair),
-    post("/api/v1/leave", Endpoint::Leave),
-    post("/api/v1/remove", Endpoint::Remove),
+    get("/api/v1/memory", Right::Watch, Endpoint::Memory),
+    get("/api/v1/keys", Right::Read, Endpoint::Keys),
+    get("/api/v1/size", Right::Read, Endpoint::Size),
+    get("/api/v1/dead", Right::Read, Endpoint::DeadJobs),
+    post("/api/v1/retry", Right::Write, Endpoint::RetryJob),
+    post("/api/v1/discard", Right::Write, Endpoint::DiscardJob),
+    post("/api/v1/repair", Right::Administer, Endpoint::Repair),
+    post("/api/v1/leave", Right::Administer, Endpoint::Leave),
+    post("/api/v1/remove", Right::Administer, Endpoint::Remove),
 ];
 
 /// All query parameters.
@@ -147,6 +160,7 @@ struct Query {
     key: Option<String>,
     key_hex: Option<String>,
     after_hex: Option<String>,
+    after_id: Option<String>,
     prefix: String,
 }
 
@@ -158,6 +172,21 @@ impl Query {
             .collect();
         serde_json::from_value(serde_json::Value::Object(pairs))
             .map_err(|error| Error::invalid(error.to_string()))
+    }
+
+    fn key(&self) -> Result<Vec<u8>> {
+        match (&self.key, &self.key_hex) {
+            (Some(text), None) => Ok(text.clone().into_bytes()),
+            (None, Some(digits)) => of_digits("key_hex", digits),
+            _ => Err(Error::invalid("give either key, a text, or key_hex")),
+        }
+    }
+
+    fn after(&self) -> Result<Option<Vec<u8>>> {
+        self.after_hex
+            .as_deref()
+            .map(|digits| of_digits("after_hex", digits))
+            .transpose()
     }
 
     fn bucket(&self) -> &str {
@@ -177,6 +206,14 @@ struct OfMember {
     id: String,
     #[serde(default)]
     force: bool,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OfJob {
+    bucket: String,
+    key_hex: String,
+    id: String,
 }
 
 /// Answers any request; errors become responses too.
@@ -222,7 +259,7 @@ fn admit(shared: &Shared, request: &Request<Incoming>) -> Result<Admitted, Box<A
             // A browser that opens the dashboard has no token yet, so this is not an attack.
             let opens =
                 refused.status == StatusCode::UNAUTHORIZED && !headers.contains_key(AUTHORIZATION);
-            if !opens || route.right == Right::Administer {
+            if !opens || route.right >= Right::Write {
                 note(shared, route, &refused);
             }
             Box::new(refused.into())
@@ -258,7 +295,7 @@ async fn carry_out(
         // From now on, new connections cannot evict this one.
         peer.permit.finish_handshake();
     }
-    if route.right == Right::Administer {
+    if route.right >= Right::Write {
         let body = read_body(&shared.node, body).await?;
         // Audit log of the request. The node logs the outcome separately.
         let by = asker(token.as_deref());
@@ -270,10 +307,11 @@ async fn carry_out(
         return act(&shared.node, route.endpoint, &body).await;
     }
     let query = query()?;
-    if !matches!(
+    let reads_values = matches!(
         route.endpoint,
-        Endpoint::Ring | Endpoint::Queues | Endpoint::Siblings
-    ) {
+        Endpoint::Siblings | Endpoint::Keys | Endpoint::Size | Endpoint::DeadJobs
+    );
+    if !reads_values && !matches!(route.endpoint, Endpoint::Ring | Endpoint::Queues) {
         return Ok(show(shared, route.endpoint, &query).await?);
     }
     // These views ask every shard.
@@ -286,7 +324,7 @@ async fn carry_out(
         .quota()
         .first_room(Expected::Pages { partitions }, wait_max)
         .await?;
-    while matches!(route.endpoint, Endpoint::Siblings) && !room.is_largest() {
+    while reads_values && !room.is_largest() {
         room = room.grow(wait_max).await?;
     }
     Ok(show(shared, route.endpoint, &query).await?)
@@ -308,7 +346,7 @@ fn note(shared: &Shared, route: &Route, refused: &Refused) {
     let telling = shared
         .refusals
         .note("page_access", &format!("{path}: {reason}"));
-    if route.right == Right::Administer && (telling || refused.token.is_some()) {
+    if route.right >= Right::Write && (telling || refused.token.is_some()) {
         let by = asker(refused.token.as_deref());
         tracing::warn!(
             target: "ringkeep::audit", node = shared.node.id(), by, path, reason,
@@ -344,6 +382,20 @@ fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 /// their progress.
 async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Refused> {
     let task = match endpoint {
+        Endpoint::RetryJob | Endpoint::DiscardJob => {
+            let job: OfJob = parse_json(body)?;
+            let queue = node
+                .bucket(&job.bucket)
+                .queue(of_digits("key_hex", &job.key_hex)?);
+            let was_dead = match endpoint {
+                Endpoint::RetryJob => queue.retry(&job.id).await?,
+                _ => queue.discard(&job.id).await?,
+            };
+            return Ok(answer::json(
+                StatusCode::OK,
+                &json!({ "was_dead": was_dead }),
+            ));
+        }
         Endpoint::Repair => {
             node.repair(parse_json::<OfBucket>(body)?.bucket.as_deref())
                 .await?
@@ -367,6 +419,7 @@ async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Ref
 async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answer, Error> {
     let node = &shared.node;
     let ok = StatusCode::OK;
+    let bucket = node.bucket(query.bucket());
     Ok(match endpoint {
         Endpoint::Page => shared.document.answer(),
         Endpoint::File(content, text) => answer::of(ok, content, text),
@@ -435,26 +488,26 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
             };
             answer::json(ok, &node.events_page(request).await?.events)
         }
-        Endpoint::Explain => {
-            let key = match (&query.key, &query.key_hex) {
-                (Some(text), None) => text.clone().into_bytes(),
-                (None, Some(digits)) => of_digits("key_hex", digits)?,
-                _ => return Err(Error::invalid("give either key, a text, or key_hex")),
-            };
-            answer::json(ok, &node.bucket(query.bucket()).explain(key).await?)
-        }
-        Endpoint::Siblings => {
-            let after = query
-                .after_hex
-                .as_deref()
-                .map(|digits| of_digits("after_hex", digits))
-                .transpose()?;
-            answer::json(ok, &views::siblings(node, query.bucket(), after).await?)
+        Endpoint::Explain => answer::json(ok, &bucket.explain(query.key()?).await?),
+        Endpoint::Siblings => answer::json(
+            ok,
+            &views::siblings(node, query.bucket(), query.after()?).await?,
+        ),
+        Endpoint::Memory => answer::json(ok, &node.memory_of_members().await),
+        Endpoint::Keys => answer::json(
+            ok,
+            &data::keys(&bucket, &query.prefix, query.after()?).await?,
+        ),
+        Endpoint::Size => answer::json(ok, &data::size(&bucket, query.after()?).await?),
+        Endpoint::DeadJobs => {
+            let queue = bucket.queue(query.key()?);
+            answer::json(
+                ok,
+                &data::dead_jobs(&queue, query.after_id.as_deref()).await?,
+            )
         }
         // Only `Health` gets here: `act` handles the others.
-        Endpoint::Health | Endpoint::Repair | Endpoint::Leave | Endpoint::Remove => {
-            answer::line(ok, "alive")
-        }
+        _ => answer::line(ok, "alive"),
     })
 }
 

@@ -110,7 +110,7 @@ pub(super) enum RingCommand {
     Ring(Ring),
     /// Print cluster events until interrupted.
     Events(Events),
-    /// Show the length and the age of each queue.
+    /// Show the length and the age of each queue. List, retry and discard dead jobs.
     Queues(Queues),
     /// List, create, change, clear and drop buckets.
     Buckets(Buckets),
@@ -136,6 +136,23 @@ pub(super) enum RingCommand {
 }
 
 impl Command {
+    /// The directory whose node this command runs, unless another process does.
+    pub(super) fn directory(&self) -> Option<PathBuf> {
+        let client = match self {
+            Self::Ring(command)
+                if !matches!(command, RingCommand::Leave(_) | RingCommand::Wait(_)) =>
+            {
+                command.client()
+            }
+            Self::Lock(Lock { client, .. })
+            | Self::Shell(client)
+            | Self::Backup(Backup { client, .. })
+            | Self::Restore(Restore { client, .. }) => client,
+            _ => return None,
+        };
+        client.path.clone()
+    }
+
     /// Whether errors are printed as JSON.
     pub(super) fn json(&self) -> bool {
         match self {
@@ -220,6 +237,9 @@ pub(super) struct ClientOptions {
         global = true
     )]
     pub(super) connect: Option<String>,
+    /// A data directory on this machine, in place of --connect. An application may have it open.
+    #[arg(long, value_name = "DIR", value_parser = path(), global = true)]
+    pub(super) path: Option<PathBuf>,
     /// Time limit of each request, such as 500ms, 2s or 1m. Also that of wait, and of repair, leave, remove
     /// and drop, which then continue in the background.
     #[arg(long, value_parser = duration::parse, value_name = "TIME", global = true)]
@@ -345,12 +365,9 @@ pub(super) struct Member {
 
 #[derive(Args, Debug)]
 pub(super) struct Leave {
-    /// Member id, as shown by `status`.
-    #[arg(required_unless_present = "path", conflicts_with = "path")]
+    /// Member id, as shown by `status`. Without it, the ephemeral node in --path leaves.
+    #[arg(required_unless_present = "path")]
     pub(super) id: Option<String>,
-    /// The data directory of an ephemeral node on this machine, in place of an id.
-    #[arg(long, value_name = "DIR")]
-    pub(super) path: Option<PathBuf>,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }

@@ -10,6 +10,7 @@ mod buckets;
 mod cluster;
 mod completion;
 mod demo;
+mod directory;
 mod duration;
 mod errors;
 mod keys;
@@ -36,7 +37,7 @@ use ringkeep_base::settings::pem_text;
 use ringkeep_store::{Replacement, remote};
 use tokio::runtime::Builder;
 
-use arguments::{Arguments, ClientOptions, Command, Leave, RingCommand, without_empty_variables};
+use arguments::{Arguments, ClientOptions, Command, RingCommand, without_empty_variables};
 use buckets::BucketCommand;
 use outcome::{Failure, Outcome};
 use output::Output;
@@ -51,7 +52,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
     let asks_json = arguments.iter().any(|argument| argument == "--json");
     let matches = without_empty_variables(Arguments::command()).try_get_matches_from(arguments);
     let (json, outcome) = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
-        Ok(Arguments { command }) => (command.json(), carry_out(command)),
+        Ok(Arguments { command }) => (command.json(), start(command)),
         Err(error) => (asks_json, Err(error.into())),
     };
     match outcome {
@@ -60,6 +61,13 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
             failure.tell(json);
             failure.exit_code()
         }
+    }
+}
+
+fn start(command: Command) -> Outcome {
+    match command.directory() {
+        Some(path) => directory::with_node(&path, || carry_out(command)),
+        None => carry_out(command),
     }
 }
 
@@ -78,10 +86,7 @@ fn carry_out(command: Command) -> Outcome {
                     // The node may not have started yet.
                     return wait::run(None, Output::new(options.json), options).await;
                 }
-                let client = match &command {
-                    RingCommand::Leave(Leave { path: Some(path), .. }) => tasks::node_in(path)?,
-                    _ => command.connect(options).await?,
-                };
+                let client = command.connect(options).await?;
                 let out = Output::new(options.json);
                 let handles_interrupt = match &command {
                     RingCommand::Export(export) => keys::named_file(&export.file).is_some_and(Replacement::suits),
@@ -181,6 +186,9 @@ fn default_uri(variables: &Variables) -> String {
 
 async fn connect(options: &ClientOptions) -> Result<Client, Error> {
     let env = Env::system(tokio::runtime::Handle::current())?;
+    if let Some(path) = &options.path {
+        return directory::connect(path, options.timeout, env).await;
+    }
     let variables = Variables::new(std::env::vars_os());
     let uri = options
         .connect
@@ -214,7 +222,18 @@ async fn connect(options: &ClientOptions) -> Result<Client, Error> {
     }
     connect_options.defaults.timeout = options.timeout.or(connect_options.defaults.timeout);
     let connect_options = connect_options.with_variables(&variables)?;
+    let is_guessed = options.connect.is_none() && variables.get("seeds").is_none();
+    let advise = |error: Error| {
+        if !is_guessed || !error.retryable() {
+            return error;
+        }
+        let text = format!(
+            "{}. For the store of an application, give its directory with --path",
+            error.message()
+        );
+        Error::new(error.kind(), text)
+    };
     Client::connect_by(connect_options, env)
         .await
-        .map_err(|error| error.during("connect"))
+        .map_err(|error| advise(error).during("connect"))
 }

@@ -157,7 +157,9 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
     }
     let own = own_options(&matches, command.client(), options);
     let out = Output::new(own.json);
-    let same = own.connect == options.connect && own.timeout == options.timeout;
+    let same = own.connect == options.connect
+        && own.path == options.path
+        && own.timeout == options.timeout;
     let client = if same {
         client.clone()
     } else {
@@ -185,6 +187,10 @@ fn own_options(
         } else {
             shell.connect.clone()
         },
+        path: given
+            .path
+            .clone()
+            .or_else(|| shell.path.clone().filter(|_| !typed("connect"))),
         timeout: given.timeout.or(shell.timeout),
         json: given.json || shell.json,
     }

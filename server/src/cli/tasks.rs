@@ -1,10 +1,9 @@
 //! Follows long operations (tasks). They run on a member and continue if nobody follows them.
 
 use std::io::{self, IsTerminal};
-use std::path::Path;
 use std::time::Duration;
 
-use ringkeep::{Client, Env, Error, ErrorKind, Settings};
+use ringkeep::{Client, Error, ErrorKind, Settings};
 use ringkeep_base::Deadline;
 use ringkeep_ring::Location;
 use ringkeep_store::{AdminOperation, Task};
@@ -79,23 +78,6 @@ pub(super) fn done(out: Output, kind: &str, detail: &str) -> Outcome {
         ))?;
     }
     Ok(())
-}
-
-/// Returns a client of the node that has this data directory open.
-pub(super) fn node_in(directory: &Path) -> Result<Client, Error> {
-    let socket = ringkeep_node::attached::socket_in(directory)?;
-    if !Path::new(&socket).exists() {
-        let text = format!(
-            "no ephemeral node has {} open: give the id of the member instead",
-            directory.display()
-        );
-        return Err(Error::invalid(text));
-    }
-    Client::at_socket(
-        &socket,
-        Settings::default(),
-        Env::system(tokio::runtime::Handle::current())?,
-    )
 }
 
 /// Lets a member hand over its data and leave.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use ringkeep::Env;
-use ringkeep_admin::ROUTES;
+use ringkeep_admin::{ROUTES, Right};
 use ringkeep_base::env::SystemClock;
 use ringkeep_base::hex;
 use ringkeep_base::ids::{BucketId, NodeNumber, TraceId};
@@ -430,7 +430,7 @@ impl Generator {
                 let reads = match port {
                     Port::Wire => self.frames[index].0.is_coordinated(),
                     Port::Redis | Port::EventualRedis => !COMMANDS[self.commands[index]].writes,
-                    Port::Http => ROUTES[index].right == ringkeep_admin::Right::Watch,
+                    Port::Http => matches!(ROUTES[index].right, Right::Watch | Right::Read),
                 };
                 let attack = self.attack(
                     port,

@@ -38,6 +38,11 @@ fn the_page_shows_the_ring_live_and_a_killed_node_in_red() {
     let _second = Serving::start(&["--seeds", &first.address]);
     let third = Serving::start(&["--seeds", &first.address]);
     first.until_healthy(3);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let env = ringkeep::Env::system(tokio::runtime::Handle::current()).unwrap();
+        let client = ringkeep::Client::connect(&first.uri(), env).await.unwrap();
+        crate::directory::add_dead_jobs(&client).await;
+    });
     let folder = tempfile::tempdir().unwrap();
     let (guarded, eyes, _) = guarded(folder.path());
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();

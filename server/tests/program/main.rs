@@ -13,6 +13,7 @@ mod cli;
 mod clients;
 mod conditions;
 mod demo;
+mod directory;
 mod endings;
 mod full_disk;
 mod locks;

@@ -4,6 +4,9 @@
 
 mod presence;
 mod succession;
+mod visit;
+
+pub use visit::visit;
 
 use std::ops::Deref;
 use std::path::Path;
@@ -355,8 +358,7 @@ impl AttachedCore {
                 }
                 Err(error) if deadline.passed() => {
                     let text = format!(
-                        "{}; that process is paused, or does not share the directory: every process must open it \
-                        with attach",
+                        "{}; that process does not answer: it is paused, or still starts or closes",
                         error.message()
                     );
                     return Err(

@@ -116,8 +116,9 @@ impl Incarnations {
     /// Serves other processes on this machine through a socket that only its owner can open.
     pub(crate) async fn serve_at_socket(&self, path: &str) -> Result<()> {
         let _turn = self.turn.lock().await;
-        if self.socket.lock().replace(path.to_owned()).is_none() {
+        if self.socket.lock().is_none() {
             self.current().serve_at_socket(path).await?;
+            *self.socket.lock() = Some(path.to_owned());
         }
         Ok(())
     }
@@ -315,6 +316,13 @@ impl Incarnations {
         leaves: LeaveUntil,
     ) -> Result<()> {
         if !self.host.settings.ephemeral {
+            // Many tools cannot copy a socket. After the close, it may be that of the next process.
+            let socket = self.socket.lock().take();
+            if let Some(socket) = socket
+                && !self.host.env.stopped()
+            {
+                let _harmless = std::fs::remove_file(socket);
+            }
             return self.current().shut_down(timeout, None).await;
         }
         self.mark_closed();

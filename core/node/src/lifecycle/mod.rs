@@ -14,5 +14,5 @@ pub(crate) use context::NodeContext;
 pub(crate) use gate::{OperationGuard, ShutdownGate};
 pub(crate) use host::Host;
 pub(crate) use identity::Identity;
-pub(crate) use open::{engine, open, open_with, refuse_servers, start};
+pub(crate) use open::{engine, open, open_on, open_with, refuse_servers, start};
 pub(crate) use serving::{Serving, engines};

@@ -44,16 +44,17 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     settings.validate()?;
     let settings = settings.sized_for_machine();
-    let engine = engine(&settings, &env)?;
+    open_on(engine(&settings, &env)?, settings, env).await
+}
+
+pub(crate) async fn open_on(engine: Arc<dyn Engine>, settings: Settings, env: Env) -> Result<Node> {
     let tls =
         ringkeep_wire::certificates(&settings.tls, settings.secret.as_ref(), AccessLevel::Member)?;
     let transport =
         TcpTransport::new(&env, ringkeep_wire::Limits::of(&settings)).secured_by(&tls)?;
-    // `ringkeep leave --path` finds the node there.
-    let socket = match &settings.path {
-        Some(path) if settings.ephemeral => Some(socket_in(path)?),
-        _ => None,
-    };
+    // Other processes find the node there, such as `ringkeep get --path`.
+    let socket = settings.path.as_deref().map(socket_in);
+    let needs_socket = settings.ephemeral;
     let node = open_with(NodeParts {
         settings,
         env,
@@ -64,10 +65,14 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     })
     .await?;
     if let Some(socket) = socket {
-        node.incarnations
-            .serve_at_socket(&socket)
-            .await
-            .inspect_err(|_| node.kill())?;
+        let served = async { node.incarnations.serve_at_socket(&socket?).await };
+        // Some file systems have no sockets.
+        if let Err(error) = served.await
+            && needs_socket
+        {
+            node.kill();
+            return Err(error);
+        }
     }
     Ok(node)
 }

@@ -89,7 +89,7 @@ impl NodeCore {
                 self.answer_archive(kind, sender.unwrap_or_default()).await
             }
             Kind::Status(status) => self.answer_status(status).await,
-            Kind::Inspect(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
+            Kind::Inspect(_) | Kind::FetchMemory(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
                 let reply = tokio::select! {
                     biased;
                     // First, because each of a thousand waiting questions would otherwise still read its value.

@@ -1,5 +1,6 @@
 //! Answers questions about a key's replicas and about cluster events, for the local store and for peers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use ringkeep_commands::{Outcome, Reply};
 
-use crate::NodeCore;
+use crate::{Node, NodeCore};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, TraceId};
@@ -22,7 +23,7 @@ use ringkeep_peers::{
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
-use ringkeep_wire::control::{self, Kind};
+use ringkeep_wire::control::{self, Kind, MemoryUse};
 
 /// Maximum wait for an event in one request. Readers ask again, so the wait for a reader that has gone ends.
 const EVENTS_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -255,6 +256,7 @@ impl NodeCore {
                 };
                 Ok(Kind::ExplainReply(self.explain_now(&request).await?))
             }
+            Kind::FetchMemory(_) => Ok(Kind::MemoryReply(memory_use(self))),
             Kind::FetchEvents(fetch) => {
                 let page = self.events_page(&fetch).await?;
                 Ok(Kind::EventsReply(page))
@@ -373,5 +375,37 @@ fn read_answer(r: u32, answer: ReadOutcome) -> ReadAnswer {
         answer: answer.to_owned(),
         siblings,
         reason,
+    }
+}
+
+fn memory_use(core: &NodeCore) -> MemoryUse {
+    MemoryUse {
+        process_bytes: ringkeep_base::heap::anonymous_bytes().unwrap_or(0),
+        memory_bytes: core.settings.memory_bytes,
+    }
+}
+
+impl Node {
+    /// Asks the members for their memory. Returns the answers by the numbers of the members.
+    pub async fn memory_of_members(&self) -> BTreeMap<u32, MemoryUse> {
+        let core = &self.core();
+        let Some(topology) = core.topology.current() else {
+            return BTreeMap::new();
+        };
+        let deadline = core
+            .env
+            .deadline(Duration::from_millis(core.settings.timeouts.peer_ms));
+        let ask = |node: NodeNumber| async move {
+            if core.topology.number() == Some(node) {
+                return Some((node.0, memory_use(core)));
+            }
+            let question = Kind::FetchMemory(control::FetchMemory {});
+            match ask_member(&core.peers, node, question, deadline).await {
+                Ok(Kind::MemoryReply(memory)) => Some((node.0, memory)),
+                _ => None,
+            }
+        };
+        let answers = join_all(topology.members.keys().copied().map(ask)).await;
+        answers.into_iter().flatten().collect()
     }
 }

@@ -358,10 +358,17 @@ pub(super) fn place_of(path: &Path) -> String {
 fn lock_error(path: &Path, error: LockError) -> Error {
     let path = path.display();
     match error {
+        LockError::Held { pid } if pid == std::process::id() => {
+            let message = format!(
+                "data directory {path} is already open in this process ({pid}): share that store, close it first, or \
+                open the directory with attach"
+            );
+            Error::new(ErrorKind::Locked, message).with_detail(Detail::Locked { pid })
+        }
         LockError::Held { pid } => {
             let message = format!(
-                "data directory {path} is open in process {pid}: stop that process, use another path, or let all \
-                processes open it with attach"
+                "data directory {path} is open in process {pid}: stop that process, use another path, or \
+                open it with attach"
             );
             Error::new(ErrorKind::Locked, message).with_detail(Detail::Locked { pid })
         }

@@ -38,6 +38,18 @@ messages! {
         epoch: Epoch,
     }
 
+    /// Asks a member for its `MemoryUse`.
+    pub struct FetchMemory {}
+
+    /// The memory of a member.
+    #[derive(Serialize)]
+    pub struct MemoryUse {
+        /// The resident bytes of its process, which includes the application. 0 if its system does not tell.
+        process_bytes: u64,
+        /// Its setting `memory_bytes`.
+        memory_bytes: u64,
+    }
+
     /// A replica's state of a key.
     #[derive(PartialEq, Eq, Default)]
     pub struct KeyState {

@@ -491,6 +491,14 @@ fn inquiries() -> Samples {
     vec![
         ("inspect", Kind::Inspect(inspect)),
         ("inspect_reply", Kind::InspectReply(key_state)),
+        ("fetch_memory", Kind::FetchMemory(control::FetchMemory {})),
+        (
+            "memory_reply",
+            Kind::MemoryReply(control::MemoryUse {
+                process_bytes: 90 << 20,
+                memory_bytes: 256 << 20,
+            }),
+        ),
         ("explain", Kind::Explain(explain)),
         ("explain_reply", Kind::ExplainReply(explanation())),
     ]

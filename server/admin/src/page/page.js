@@ -2,7 +2,13 @@
 
 const SECOND = 1_000
 
+/** A member is often missed in this time after it has joined, because it does not know yet that it is one. */
+const JOIN_TIME = 10 * SECOND
+
 let epoch
+/** The memory of the members, and their states, by their numbers. */
+let memory = {}
+let states = new Map()
 /** Number of partitions that the current rebalancing has to move, for its progress bar. */
 let whole = 0
 
@@ -71,6 +77,7 @@ function row(member, me) {
     ),
     element('td', { 'data-label': 'State' }, element('span', { class: 'chip', 'data-state': state }, state)),
     figure('Owns', `${amount(owns * 100)} %`),
+    figure('Memory', member.memory?.process_bytes ? bytes(member.memory.process_bytes) : '–'),
     figure('Load', load === null ? '–' : amount(load)),
     figure('Hints pending', amount(pending)),
     figure('Clock', ahead === null ? '–' : span(ahead)),
@@ -133,7 +140,8 @@ async function look() {
   const own = status.members.find(({ id }) => id === status.id)
   find('seen-by').textContent = `as ${own ? `n${own.number}` : status.id} sees it at ${clock(status.time_ms)}`
   find('notes').replaceChildren(...status.notes.map((note) => element('li', {}, note)))
-  members(status.members, status.id)
+  states = new Map(status.members.map(({ number, state }) => [number, state]))
+  members(status.members.map((member) => ({ ...member, memory: memory[member.number] })), status.id)
   work(status)
   if (epoch !== status.epoch && status.members.length > 0) {
     draw(await ask('/api/v1/ring'))
@@ -147,13 +155,16 @@ async function events() {
   const line = (event) =>
     element(
       'li',
-      { 'data-kind': event.kind },
+      { 'data-kind': event.kind, class: event.kind === 'member_down' && states.get(event.node_number) === 'down' && 'down' },
       element('time', {}, clock(event.time_ms)),
       element('b', {}, name(event)),
       element('span', {}, event.detail),
     )
   const list = await ask('/api/v1/events')
-  find('event-rows').replaceChildren(...list.reverse().map(line))
+  const joined = new Map(list.filter(({ kind }) => kind === 'member_joined').map((event) => [event.node_number, event.time_ms]))
+  const isPartOfJoin = ({ kind, node_number: number, time_ms: time }) =>
+    ['member_suspected', 'member_down'].includes(kind) && states.get(number) !== 'down' && time < joined.get(number) + JOIN_TIME
+  find('event-rows').replaceChildren(...list.filter((event) => !isPartOfJoin(event)).reverse().map(line))
 }
 
 async function caches() {
@@ -164,24 +175,30 @@ async function caches() {
 }
 
 async function queues() {
-  const figure = (text) => element('td', { class: 'figure' }, text)
-  const line = ({ bucket, name, waiting, claimed, dead, age_ms: age }) =>
+  const dead = (queue) => element('button', { type: 'button', class: 'key', click: () => showDead(queue) }, `Show ${amount(queue.dead)}`)
+  const line = (queue) =>
     element(
       'tr',
       {},
-      element('th', { scope: 'row' }, element('b', {}, name), element('small', {}, bucket)),
-      ...[amount(waiting), amount(claimed), amount(dead), age === 0 ? '–' : span(age)].map(figure),
+      element('th', { scope: 'row' }, element('b', {}, queue.name), element('small', {}, queue.bucket)),
+      figureCell(amount(queue.waiting)),
+      figureCell(amount(queue.claimed)),
+      figureCell(queue.dead === 0 ? '0' : dead(queue)),
+      figureCell(queue.age_ms === 0 ? '–' : span(queue.age_ms)),
     )
   // Without a quorum, the last figures stay. The node itself still answers.
   if (document.body.dataset.health === 'unavailable') return
   const list = await ask('/api/v1/queues').catch(() => undefined)
   if (!list) return
   find('queues').hidden = list.length === 0
-  find('queue-rows').replaceChildren(...list.map(line))
+  const rows = find('queue-rows')
+  const focused = [...rows.children].findIndex((each) => each.contains(document.activeElement))
+  rows.replaceChildren(...list.map(line))
+  rows.children[focused]?.querySelector('button')?.focus({ preventScroll: true })
 }
 
 /** Asks for confirmation, then sends the command. Shows the error if the node refuses it. */
-function confirm({ title, consequence, act, proof, path, body }) {
+function confirm({ title, consequence, act, proof, path, body, done = look }) {
   const [dialog, button, input] = [find('confirmation'), find('confirm'), find('proof').querySelector('input')]
   find('confirmation-title').textContent = title
   find('consequence').textContent = consequence
@@ -200,7 +217,7 @@ function confirm({ title, consequence, act, proof, path, body }) {
     try {
       await ask(path, body)
       dialog.close()
-      await look()
+      await done()
     } catch (error) {
       find('refusal').textContent = error.message
       check()
@@ -240,6 +257,8 @@ every(SECOND, changes)
 every(2 * SECOND, events)
 every(2 * SECOND, caches)
 every(5 * SECOND, queues)
+every(5 * SECOND, async () => (memory = await ask('/api/v1/memory')))
+every(15 * SECOND, buckets)
 every(5 * SECOND, follow)
 every(5 * SECOND, lead)
 // Rare, because each search reads up to 1,000 keys of every bucket.

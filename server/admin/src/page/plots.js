@@ -15,7 +15,7 @@ const QUANTILES = [
 const SHOWN_MS = [60_000, 900_000]
 const HEIGHT = 76
 /** Width of the axis labels. */
-const LEFT = 44
+const LEFT = 56
 
 let points = []
 /** The selected time, which all plots share. */

@@ -37,7 +37,7 @@ fn the_description_names_everything_that_is_served_and_nothing_else() {
     assert!(
         ROUTES
             .iter()
-            .all(|route| (route.method == "POST") == (route.right == Right::Administer))
+            .all(|route| (route.method == "POST") == (route.right >= Right::Write))
     );
 }
 
@@ -75,6 +75,10 @@ async fn every_answer_is_as_described() {
         node.bucket("carts").put("k", value).await.unwrap();
     }
     node.bucket("carts").put("alone", "a").await.unwrap();
+    let mail = node.default_bucket().queue("mail").max_attempts(1);
+    mail.push(&b"\xff\x1b"[..]).await.unwrap();
+    let job = mail.claim().await.unwrap().unwrap();
+    job.fail("no server").await.unwrap();
     let description = description();
     let mut seen = Vec::new();
     for (path, query) in [
@@ -85,6 +89,9 @@ async fn every_answer_is_as_described() {
         ("/api/v1/events", ""),
         ("/api/v1/explain", "?bucket=carts&key=k"),
         ("/api/v1/siblings", "?bucket=carts"),
+        ("/api/v1/keys", "?bucket=carts&prefix=k"),
+        ("/api/v1/size", "?bucket=carts"),
+        ("/api/v1/dead", "?key=mail"),
     ] {
         let answer = ring[0].get(&format!("{path}{query}")).await;
         assert_eq!(answer.status, 200, "{answer:?}");
@@ -101,6 +108,10 @@ async fn every_answer_is_as_described() {
     while ring[0].get("/api/v1/status").await.json()["health"] != "healthy" {}
     assert_eq!(seen[0]["members"][1]["id"], ring[1].node.id());
     assert_eq!(seen[1]["owners"].as_array().unwrap().len(), 256);
+    assert_eq!(seen[7]["rows"][0]["siblings"], 3);
+    assert_eq!(seen[8]["bytes"], "kabcalonea".len());
+    assert_eq!(seen[9]["rows"][0]["value"], r"\xff\u{1b}");
+    assert_eq!(seen[9]["rows"][0]["error"], "no server");
     assert_eq!(seen[5]["replicas"][1]["record"]["values"], 3);
     assert_eq!(
         (&seen[6]["looked_at"], &seen[6]["keys"][0]["siblings"]),

@@ -174,6 +174,8 @@ async fn commands_need_a_token_if_other_machines_can_reach_the_page() {
         ..settings()
     };
     let served = Served::open(open).await;
+    assert_eq!(served.get("/api/v1/keys").await.status, 403);
+    assert_eq!(served.post("/api/v1/discard", "{}").await.status, 403);
     assert_eq!(served.get("/api/v1/status").await.status, 200);
     let answer = served.post("/api/v1/repair", "{}").await;
     assert_eq!(answer.status, 403, "{answer:?}");

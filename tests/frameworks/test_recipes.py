@@ -1,0 +1,207 @@
+"""Builds the recipes of the guide to frameworks with the tools of each, and takes the servers through a deployment.
+
+The first line of a block in the guide names its file. The npm packages are packed and unpacked, as for a user.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+import ringkeep
+
+HERE = Path(__file__).resolve().parent
+TOP = HERE.parents[1]
+GUIDE = (TOP / "docs/guides/frameworks.md").read_text()
+FILES = dict(re.findall(r"^```(?:ts|py)\n(?://|#) (\S+)\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL))
+NEXT_FILES = ["next.config.ts", "db.ts", "instrumentation.ts", "app/visits/route.ts"]
+NEXT = ["node", "node_modules/next/dist/bin/next"]
+TSC = ["node_modules/.bin/tsc", "--strict", "--module", "nodenext", "--target", "es2022", "--skipLibCheck"]
+ENVIRONMENT = {**os.environ, "NEXT_TELEMETRY_DISABLED": "1", "HOST": "127.0.0.1", "HOSTNAME": "127.0.0.1"}
+#: Time limit in seconds. Longer than any step takes, even on a loaded machine.
+PATIENCE = 600
+
+
+def run(folder: Path, *command: object) -> str:
+    ended = subprocess.run([*map(str, command)], cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, timeout=PATIENCE)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return int(server.getsockname()[1])
+
+
+def until(holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.2)
+
+
+@pytest.fixture(scope="session")
+def modules(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    folder = tmp_path_factory.mktemp("modules")
+    shutil.copytree(HERE / "node_modules", folder / "node_modules", symlinks=True)
+    run(folder, "node", TOP / "node/pack.js", ".")
+    for archive in folder.glob("*.tgz"):
+        run(folder, "tar", "xzf", archive)
+        (folder / "package").rename(folder / "node_modules" / archive.name.rpartition("-")[0])
+    yield folder / "node_modules"
+    shutil.rmtree(folder)
+
+
+class Server:
+    def __init__(self, folder: Path, command: list[str], variables: dict[str, str]) -> None:
+        self.port = free_port()
+        self.log = folder / f"{self.port}.log"
+        environment = {**ENVIRONMENT, **variables, "PORT": str(self.port), "UVICORN_PORT": str(self.port)}
+        with self.log.open("w") as log:
+            self.process = subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log, start_new_session=True)
+
+    def answers(self) -> bool:
+        """A probe of a page that does not use the store."""
+        assert self.process.poll() is None
+        try:
+            urllib.request.urlopen(f"http://127.0.0.1:{self.port}/health", timeout=10).close()
+        except OSError as error:
+            return isinstance(error, urllib.error.HTTPError) and error.code == 404
+        return True
+
+    def visit(self) -> int:
+        request = urllib.request.Request(f"http://127.0.0.1:{self.port}/visits", method="POST")
+        with urllib.request.urlopen(request, timeout=PATIENCE) as answer:
+            return int(answer.read())
+
+
+class Site:
+    """The folder of an application, and its servers."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.servers: list[Server] = []
+        self.seeds = [f"127.0.0.1:{free_port()}" for _ in range(4)]
+        self.secret = secrets.token_hex(32)
+
+    def write(self, *names: str) -> None:
+        for name in names:
+            (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / name).write_text(FILES[name])
+
+    def start(self, command: list[str], **variables: str) -> Server:
+        self.servers.append(Server(self.folder, command, variables))
+        return self.servers[-1]
+
+    def start_replica(self, command: list[str]) -> Server:
+        return self.start(
+            command,
+            RINGKEEP_SEEDS=",".join(self.seeds),
+            RINGKEEP_LISTEN=self.seeds[len(self.servers) % 4],
+            RINGKEEP_SECRET=self.secret,
+            RINGKEEP_EPHEMERAL="true",
+            RINGKEEP_ARCHIVE="none",
+            RINGKEEP_PATH=str(self.folder / f"data{len(self.servers)}"),
+        )
+
+    def deploy(self, command: list[str]) -> None:
+        """Replaces three replicas. The new ones get no request before the last old one is gone."""
+        old = [self.start_replica(command) for _ in range(3)]
+        for server in old:
+            until(server.answers)
+        for visits, server in enumerate(old, 1):
+            until(self.start_replica(command).answers)
+            assert server.visit() == visits
+            server.process.terminate()
+            assert server.process.wait(PATIENCE) in (0, 128 + signal.SIGTERM)
+        assert [server.visit() for server in self.servers[3:]] == [4, 5, 6]
+        with ringkeep.connect("ringkeep://" + ",".join(self.seeds), secret=self.secret, timeout=PATIENCE) as db:
+            until(lambda: db.queue("mail").stats()[:3] == (0, 0, 0))
+            assert db["mails"] == b"6"
+
+
+@pytest.fixture
+def site(tmp_path: Path, modules: Path) -> Iterator[Site]:
+    shutil.copytree(modules, tmp_path / "node_modules", symlinks=True, copy_function=os.link)
+    shutil.copy(HERE / "package.json", tmp_path)
+    site = Site(tmp_path)
+    yield site
+    for server in site.servers:
+        with suppress(ProcessLookupError):
+            os.killpg(server.process.pid, signal.SIGKILL)
+        server.process.wait()
+        print(server.log.read_text())
+    shutil.rmtree(tmp_path, ignore_errors=True)
+
+
+def test_the_standalone_output_of_next_survives_a_deployment(site: Site) -> None:
+    site.write(*NEXT_FILES)
+    run(site.folder, *NEXT, "build")
+    assert not (site.folder / "data").exists()
+    shutil.rmtree(site.folder / "node_modules")
+    site.deploy(["node", ".next/standalone/server.js"])
+
+
+def test_next_refuses_an_ephemeral_store_that_opens_late(site: Site) -> None:
+    site.write(*(name for name in NEXT_FILES if name != "instrumentation.ts"))
+    run(site.folder, *NEXT, "build")
+    server = site.start_replica(["node", ".next/standalone/server.js"])
+    until(server.answers)
+    with pytest.raises(urllib.error.HTTPError):
+        server.visit()
+    assert "instrumentation.ts" in server.log.read_text()
+
+
+def test_a_hot_reload_of_next_keeps_the_store(site: Site) -> None:
+    site.write(*NEXT_FILES)
+    server = site.start([*NEXT, "dev", "--hostname", "127.0.0.1"])
+    until(server.answers)
+    assert server.visit() == 1
+    # This even opens the directory a second time.
+    (site.folder / "db.ts").write_text(FILES["db.ts"].replace("??=", "=") + "await db.incr('visits', 1_000_000)")
+    until(lambda: server.visit() > 1_000_000)
+    assert server.visit() % 1_000_000 > 2
+
+
+def test_fastapi_survives_a_deployment(site: Site) -> None:
+    site.write("app.py")
+    site.deploy([sys.executable, "-m", "uvicorn", "app:app"])
+
+
+def test_fastify_survives_a_deployment(site: Site) -> None:
+    site.write("server.mts")
+    run(site.folder, *TSC, "server.mts")
+    site.deploy(["node", "server.mjs"])
+
+
+def test_the_python_recipes_run_and_are_strictly_typed(site: Site) -> None:
+    names = [name for name in FILES if name.endswith(".py")]
+    site.write(*names)
+    assert run(site.folder, sys.executable, "users.py") == "Ada\n"
+    run(site.folder, sys.executable, "-m", "pytest", "test_visits.py")
+    claims = 'from typing import assert_type\nassert_type(users.mirror()["k"], User)\nassert_type(next(users.watch()).value, User | None)\n'
+    (site.folder / "users.py").write_text(FILES["users.py"] + claims)
+    (site.folder / "pyrightconfig.json").write_text('{"typeCheckingMode": "strict"}')
+    run(site.folder, sys.executable, "-m", "mypy", "--strict", *names)
+    run(site.folder, "node_modules/.bin/pyright", "--pythonpath", sys.executable, *names)
+
+
+def test_the_typescript_recipes_run_and_are_strictly_typed(site: Site) -> None:
+    site.write("visits.test.mts")
+    run(site.folder, "node_modules/.bin/vitest", "run")
+    (site.folder / "users.mts").write_text(FILES["users.mts"] + "// @ts-expect-error\nvoid (() => users.put('k', { name: 1 }))")
+    run(site.folder, *TSC, "users.mts", "visits.test.mts")
+    assert run(site.folder, "node", "users.mjs") == "Ada\n"
