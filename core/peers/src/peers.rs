@@ -54,6 +54,14 @@ fn applied_bytes(request: &Request) -> u64 {
     }
 }
 
+/// Whether a request or its answer may carry a page of data.
+fn is_transfer(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Replicate { .. } | Request::Ingest(_) | Request::Page(_) | Request::Merkle(_)
+    )
+}
+
 fn is_no_member(error: &Error) -> bool {
     std::error::Error::source(error)
         .is_some_and(|source| source.downcast_ref::<NoMember>().is_some())
@@ -431,10 +439,14 @@ impl Peers {
         else {
             return self.call(node, request, deadline).await;
         };
-        inbound
-            .call(&request, deadline)
-            .await
-            .inspect_err(|_| drop(self.inbound.write().remove(&node)))
+        let began = self.nanos();
+        let response = inbound.call(&request, deadline).await;
+        if is_transfer(&request)
+            && let Some(member) = self.member(node)
+        {
+            member.circuit.transferred(began, self.nanos());
+        }
+        response.inspect_err(|_| drop(self.inbound.write().remove(&node)))
     }
 
     /// Sends a request to a member. `done` runs exactly once: with the reply, or with an error, which comes at
@@ -494,10 +506,7 @@ impl Peers {
         } else {
             Some(began)
         };
-        let is_transfer = matches!(
-            request,
-            Request::Replicate { .. } | Request::Ingest(_) | Request::Page(_) | Request::Merkle(_)
-        );
+        let is_transfer = is_transfer(request);
         let observer = Arc::clone(&self.observer);
         let tell = move |observation, error: Option<&Error>| {
             if let Some(observer) = observer.get() {

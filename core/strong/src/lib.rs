@@ -217,6 +217,11 @@ impl Limits {
         }
     }
 
+    /// The time for a page: `timeouts.peer_ms` for each 512 KiB. A single value can make it much larger than that.
+    fn page_timeout(&self, bytes: usize) -> Duration {
+        self.peer_timeout * u32::try_from(bytes >> 19).unwrap_or(u32::MAX).max(1)
+    }
+
     fn rules(&self, bucket: &BucketSettings) -> Rules {
         let Self {
             value_bytes_max,

@@ -16,7 +16,7 @@ use crate::replicate::bytes_of;
 use crate::{Strong, Updating};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
-use ringkeep_base::{Backoff, planted};
+use ringkeep_base::{Backoff, Deadline, planted};
 use ringkeep_commands::{Inner, check_key, check_value, is_inner_key};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::majority;
@@ -28,7 +28,7 @@ use ringkeep_wire::{Request, Response};
 
 /// The size of a page. No request waits behind it.
 const PAGE_BYTES: usize = 512 << 10;
-/// An owner is left out if a page fails for this many times `timeouts.peer_ms`. The next leader brings it up to date.
+/// An owner is left out if a page takes this many times its usual timeout. The next leader brings it up to date.
 const TIMEOUTS_MAX: u32 = 10;
 const BACKOFF: Backoff = Backoff::from_ms(20, 500);
 
@@ -179,8 +179,10 @@ impl ShardLoad<'_> {
             position: Position::default(),
             trial,
         };
+        let replicas = &self.strong.replicas;
+        let deadline = replicas.deps.env.deadline(replicas.limits.peer_timeout);
         let ask = |node: NodeNumber| async move {
-            match self.call(node, Request::Ballot(ballot)).await {
+            match self.call(node, Request::Ballot(ballot), deadline).await {
                 Ok(Response::Vote(vote)) => Some((node, vote)),
                 _ => None,
             }
@@ -241,7 +243,7 @@ impl ShardLoad<'_> {
         let patience = replicas
             .deps
             .env
-            .deadline(replicas.limits.peer_timeout * TIMEOUTS_MAX);
+            .deadline(replicas.limits.page_timeout(self.bytes) * TIMEOUTS_MAX);
         let mut backoff = BACKOFF;
         let mut failure = None;
         loop {
@@ -250,7 +252,7 @@ impl ShardLoad<'_> {
             if progress.as_deref().is_some_and(has_page) {
                 return Ok(progress);
             }
-            if !self.is_up(node) || patience.passed() {
+            if failure.is_some() && replicas.deps.peers.is_down(node) || patience.passed() {
                 break;
             }
             let mut update = self.question();
@@ -278,7 +280,7 @@ impl ShardLoad<'_> {
                     update.since = self.position;
                 }
             }
-            match self.replicate(node, update).await {
+            match self.replicate(node, update, patience).await {
                 Ok(Updated::Done) => return Ok(None),
                 Ok(Updated::CatchingUp(reported)) => progress = Some(reported),
                 Ok(_) => break,
@@ -323,29 +325,35 @@ impl ShardLoad<'_> {
         }
     }
 
-    async fn replicate(&self, node: NodeNumber, update: Update) -> Result<Updated> {
+    async fn replicate(
+        &self,
+        node: NodeNumber,
+        update: Update,
+        deadline: Deadline,
+    ) -> Result<Updated> {
         let request = Request::Replicate {
             epoch: self.epoch,
             updates: vec![update],
         };
-        match self.call(node, request).await? {
+        match self.call(node, request, deadline).await? {
             Response::Replicated(mut answers) => answers.pop().ok_or_else(|| self.unavailable()),
             _ => Err(self.unavailable()),
         }
     }
 
     /// Asks an owner, which may be this node.
-    async fn call(&self, node: NodeNumber, request: Request) -> Result<Response> {
+    async fn call(
+        &self,
+        node: NodeNumber,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Response> {
         let Strong {
             replicas,
             elections,
             receiver,
             ..
         } = self.strong;
-        let deadline = replicas
-            .deps
-            .peers
-            .transfer_deadline(node, replicas.limits.peer_timeout);
         let is_own = node == replicas.deps.number;
         match request {
             Request::Ballot(ballot) if is_own => deadline

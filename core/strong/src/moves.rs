@@ -177,7 +177,7 @@ impl Moves {
     }
 
     /// Asks the owners that a move adds to a shard about their replicas. A former owner deletes its replica
-    /// after the move, so theirs must be complete before. Nodes that are down do not count.
+    /// after the move, so theirs must be complete before. Only an owner that departs cannot wait for a node that is down.
     async fn votes_of_new_owners(
         &self,
         id: ShardId,
@@ -195,15 +195,16 @@ impl Moves {
             trial: true,
         };
         let mut votes = Vec::new();
+        let departs = |owner: &_| topology.departing.contains_key(owner);
+        let is_urgent = topology.holders(id.partition).iter().any(departs);
         for node in topology.replica_set(id.partition, bucket).following() {
-            if !present.contains(&node)
-                && !topology.is_removed(node)
-                && self.deps.peers.is_healthy(node)
-            {
+            let is_skipped =
+                topology.is_removed(node) || is_urgent && self.deps.peers.is_down(node);
+            if !present.contains(&node) && !is_skipped {
                 match self
                     .deps
                     .peers
-                    .call(node, Request::Ballot(ballot), deadline)
+                    .call_either_way(node, Request::Ballot(ballot), deadline)
                     .await?
                     .into_result()?
                 {

@@ -283,7 +283,9 @@ impl Replicator {
         }
         let peers = &self.deps.peers;
         let record_bytes: usize = sent.iter().map(|in_flight| in_flight.record_bytes).sum();
-        let deadline = if lane == Lane::Pages || record_bytes > CARRIED_BYTES_MAX {
+        let deadline = if lane == Lane::Pages {
+            peers.transfer_deadline(node, self.limits.page_timeout(record_bytes))
+        } else if record_bytes > CARRIED_BYTES_MAX {
             peers.transfer_deadline(node, self.limits.peer_timeout)
         } else {
             self.deps.env.deadline(self.limits.peer_timeout)

@@ -108,12 +108,11 @@ pub(super) async fn run(client: Client, out: Output, wanted: &Queues) -> Outcome
 }
 
 fn to_json(job: &DeadJob) -> serde_json::Value {
-    let mut fields = json!({"id": job.id, "attempts": job.attempts, "error": job.error});
-    match std::str::from_utf8(&job.value) {
-        Ok(text) => fields["value"] = text.into(),
-        Err(_) => fields["value_hex"] = ringkeep_base::hex::encode(&job.value).into(),
-    }
-    fields
+    let (name, value) = match std::str::from_utf8(&job.value) {
+        Ok(text) => ("value", text.to_owned()),
+        Err(_) => ("value_hex", ringkeep_base::hex::encode(&job.value)),
+    };
+    json!({"id": job.id, "attempts": job.attempts, "error": job.error, name: value})
 }
 
 async fn list_dead(queue: Queue, out: Output, limit: usize) -> Outcome {

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use ringkeep::{Client, Error, ErrorKind, Settings};
+use ringkeep::{Client, Env, Error, ErrorKind, Settings};
 use ringkeep_base::Deadline;
 use ringkeep_ring::Location;
 use ringkeep_store::{AdminOperation, Task};

@@ -175,7 +175,14 @@ impl Exchange {
         let mut scratch = Vec::new();
         let tail = request.encode(&mut scratch).len();
         let sent = HEADER_BYTES + scratch.len() + tail;
+        let began = self.context.env.now();
         let response = self.call(peer, request).await?;
+        let took_ms = (self.context.env.now() - began).as_millis();
+        if took_ms > self.context.settings.limits.record_age_ms.into() {
+            tracing::warn!(
+                "records from n{peer} are refused, because they took {took_ms} ms: raise limits.record_age_ms on all members"
+            );
+        }
         scratch.clear();
         let tail = response.encode(&mut scratch).len();
         exchanged.bytes += (sent + HEADER_BYTES + scratch.len() + tail) as u64;

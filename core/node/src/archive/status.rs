@@ -353,6 +353,14 @@ impl ArchiveStatus {
     }
 
     fn read_problem(&self) -> Option<String> {
+        if let (_, Some(failure)) = self.own_load()
+            && !is_permanent(&failure)
+        {
+            return Some(format!(
+                "this node cannot load the archive yet: {}",
+                failure.message()
+            ));
+        }
         let load = self.load.lock();
         let failure = load.read_failure.as_ref()?.message();
         let is_lasting = load.failing_since? + LAG_ALLOWANCE < self.env.now();

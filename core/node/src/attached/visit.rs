@@ -44,7 +44,7 @@ pub async fn visit(directory: &Path, env: &Env) -> Result<Option<Node>> {
                 return Ok(Some(node));
             }
             Err(error) if error.kind() == ErrorKind::Locked && !deadline.passed() => {
-                env.sleep(FAILURE_PAUSE).await
+                env.sleep(FAILURE_PAUSE).await;
             }
             Err(error) => return Err(error),
         }

@@ -14,7 +14,7 @@ use crate::world::World;
 
 /// The steps of this module.
 #[rustfmt::skip]
-pub(crate) const STEPS: [&str; 20] = [
+pub(crate) const STEPS: [&str; 21] = [
     "get_or_set", "rate_limit", "push", "claim", "check_claim", "done", "give_back", "queue_stats", "dead_jobs",
     "retry_job", "discard_job", "delete_queue", "watch_keys", "subscribe", "publish", "next", "close_feed", "mirror",
     "mirror_get", "mirror_sync", "fail_job",

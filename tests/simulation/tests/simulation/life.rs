@@ -117,11 +117,11 @@ fn the_only_owner_of_a_cache_is_lost_without_a_recovery() {
 #[test]
 fn a_member_without_the_shard_of_a_colocated_bucket_is_replaced() {
     with_three(async |app| {
-        let mut single = BucketSettings::named("single", Replicas::Count(1));
+        let mut single = BucketSettings::named("colocated", Replicas::Count(1));
         single.colocated = true;
         app.oldest().create_bucket(single).await.unwrap();
         let topology = app.oldest().topology().unwrap();
-        let single = topology.bucket_named("single").unwrap();
+        let single = topology.bucket_named("colocated").unwrap();
         let owner = topology.owners(topology.partition_of(single.id, b""), single)[0];
         let mut others = app.running();
         others.retain(|replica| app.node(*replica).id() != topology.members[&owner].id);

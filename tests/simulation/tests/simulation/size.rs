@@ -329,6 +329,46 @@ fn a_catch_up_that_commits_wait_for_ends() {
 }
 
 #[test]
+fn a_move_waits_for_a_new_owner_whose_link_is_busy_with_one_large_value() {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        let cluster = &world.cluster;
+        cluster.start_all().await.unwrap();
+        let node = cluster.node(0);
+        create(&node, "jobs", 2).await;
+        jobs(&world, 0).put(key(0), vec![1; 4 << 20]).await.unwrap();
+        cluster.network().set_usual(LinkQuality {
+            delay_per_mb: Duration::from_secs(10),
+            ..LinkQuality::default()
+        });
+        let changes = ringkeep_ring::BucketChanges {
+            n: Some(Replicas::Count(3)),
+            ..Default::default()
+        };
+        node.alter_bucket("jobs", changes).await.unwrap();
+        let deadline = world.env.deadline(Duration::from_secs(600));
+        while node.topology().unwrap().is_moving() {
+            assert!(!deadline.passed());
+            world.env.sleep(Duration::from_millis(100)).await;
+        }
+        for machine in 0..3 {
+            let page = cluster.engine(machine).unwrap().scan(
+                &[STRONG],
+                &[STRONG + 1],
+                usize::MAX,
+                usize::MAX,
+            );
+            assert!(
+                page.unwrap()
+                    .items
+                    .iter()
+                    .any(|(_, record)| record.len() > 4 << 20),
+                "m{machine}"
+            );
+        }
+    });
+}
+
+#[test]
 fn a_catch_up_ends_although_writers_are_faster_than_its_link() {
     const LARGE_KEYS: usize = 200;
     World::run(Plan::new(1, 3, Durability::Sync), async |world| {
