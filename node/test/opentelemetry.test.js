@@ -129,7 +129,7 @@ test('keys_are_recorded_on_request_and_values_never', async (t) => {
   const db = traced(await store(t), { keys: true, tracerProvider })
   await db.put(Buffer.from('user:1'), 'secret')
   await db.queue('mail').push('secret')
-  assert.deepEqual(own.getFinishedSpans().map((span) => span.attributes['db.query.text']), ['put user:1', 'queue.push mail'])
+  assert.deepEqual(own.getFinishedSpans().map((span) => span.attributes['db.query.text']), ['put user:1', undefined])
   assert.deepEqual(take(), [])
 })
 

@@ -40,9 +40,9 @@ _forking = threading.local()
 
 
 class _Phase(enum.Enum):
-    RUNNING = enum.auto()
-    FINISHING_JOBS = enum.auto()
-    EXITING = enum.auto()
+    RUNNING = 0
+    FINISHING_JOBS = 1
+    EXITING = 2
 
 
 _phase = _Phase.RUNNING

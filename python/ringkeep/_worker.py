@@ -59,7 +59,7 @@ def log_unfinished(id: str, error: BaseException, /) -> None:
     _logger.warning("job %s has succeeded, but may run again: %s", id, error)
 
 
-def prepare(handler: object, concurrency: object, /) -> None:
+def prepare(handler: Any, concurrency: object, /) -> None:
     """Checks the arguments of `work`, and lets SIGTERM stop it."""
     if not callable(handler):
         raise InvalidArgument(f"the handler is {type(handler).__name__}: pass a function of the job")

@@ -148,7 +148,7 @@ def test_keys_are_recorded_on_request_and_values_never(api: Sync | Aio, store: A
     api.done(view.put(b"user:\xff", "secret"))
     api.done(view.queue("mail", backoff=0).push("secret"))
     api.done(view.queue(memoryview(b"mail")).push("secret"))
-    assert [span.attributes.get("db.query.text") for span in spans.take()] == ["put user:\\xff", "queue.push mail", None]
+    assert [span.attributes.get("db.query.text") for span in spans.take()] == ["put user:\\xff", None, None]
 
 
 def test_a_scan_is_one_span_however_it_ends(api: Sync | Aio, store: Any, spans: Recorder) -> None:

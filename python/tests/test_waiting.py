@@ -46,7 +46,7 @@ def test_jobs_that_do_not_fit_the_codec_die_and_can_all_be_listed(db: ringkeep.N
     while job := queue.claim():
         with pytest.raises(errors.InvalidArgument, match="not JSON"), job:
             print(job.value)
-    assert sorted(queue.dead()) == sorted((each, b"\xff", 1) for each in ids)
+    assert sorted(job[:3] for job in queue.dead()) == sorted((each, b"\xff", 1) for each in ids)
 
 
 def test_get_or_set_computes_once_and_passes_the_turn_after_an_exception(db: ringkeep.Node) -> None:
@@ -226,7 +226,7 @@ def test_the_example_with_asyncio() -> None:
                     raise ZeroDivisionError
             async with await mail.claim() as job:
                 assert job.value == b"b"
-            assert [job async for job in mail.dead()] == [(first, b"a", 1)] and await mail.stats() == (0, 0, 1, 0)
+            assert [job async for job in mail.dead()] == [(first, b"a", 1, "ZeroDivisionError")] and await mail.stats() == (0, 0, 1, 0)
             async with db.subscribe("room:1") as messages:
                 await db.publish("room:1", "hello")
                 async for message in messages:
