@@ -392,6 +392,10 @@ impl Maintenance {
         if self.replicas.has_vote(id, topology) && !self.replicas.is_whole(id)? {
             self.replicas.note_incomplete(id);
         }
+        if self.replicas.is_half_loaded(id) {
+            // An election would depose the loader.
+            return Err(behind());
+        }
         if asks || self.replicas.has_turn(topology, id.partition, bucket) {
             // The leader then sends an update to each follower.
             self.leader

@@ -391,7 +391,7 @@ impl LocalReplicas {
     }
 
     /// Whether a replica waits for the rest of a cold start. It has acknowledged nothing, and any loader continues it.
-    fn is_half_loaded(&self, id: ShardId) -> bool {
+    pub(crate) fn is_half_loaded(&self, id: ShardId) -> bool {
         let is_opening = self.deps.source.current().is_some_and(|now| now.opening);
         is_opening
             && self.shard(id).is_ok_and(|shard| {

@@ -283,12 +283,15 @@ impl Replicator {
         }
         let peers = &self.deps.peers;
         let record_bytes: usize = sent.iter().map(|in_flight| in_flight.record_bytes).sum();
-        let deadline = if lane == Lane::Pages {
-            peers.transfer_deadline(node, self.limits.page_timeout(record_bytes))
-        } else if record_bytes > CARRIED_BYTES_MAX {
-            peers.transfer_deadline(node, self.limits.peer_timeout)
-        } else {
-            self.deps.env.deadline(self.limits.peer_timeout)
+        let is_large = record_bytes > CARRIED_BYTES_MAX;
+        let usual = self.limits.peer_timeout;
+        let deadline = match lane {
+            // The writes of other shards wait behind these, so they get more time only on a link that has been slow.
+            Lane::Changes if is_large => peers.transfer_deadline(node, usual),
+            _ if is_large || lane == Lane::Pages => {
+                peers.transfer_deadline(node, self.limits.page_timeout(record_bytes))
+            }
+            _ => self.deps.env.deadline(usual),
         };
         let request = self.request(updates);
         let response = peers.call_either_way(node, request, deadline).await;

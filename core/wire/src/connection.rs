@@ -555,10 +555,13 @@ impl Connection {
         if !self.retired.swap(true, Ordering::AcqRel) {
             let connection = Arc::clone(self);
             self.env.spawn(async move {
-                while connection.waiting() > 0 {
+                while connection.waiting() > 0
+                    || connection.answering() > 0 && !connection.closing.is_set()
+                {
                     connection.env.sleep(POLL_INTERVAL).await;
                 }
-                connection.finish().await;
+                // Frames that are still queued get a few seconds. Expired requests must not keep a slow link busy.
+                connection.close();
             });
         }
     }

@@ -353,14 +353,6 @@ impl ArchiveStatus {
     }
 
     fn read_problem(&self) -> Option<String> {
-        if let (_, Some(failure)) = self.own_load()
-            && !is_permanent(&failure)
-        {
-            return Some(format!(
-                "this node cannot load the archive yet: {}",
-                failure.message()
-            ));
-        }
         let load = self.load.lock();
         let failure = load.read_failure.as_ref()?.message();
         let is_lasting = load.failing_since? + LAG_ALLOWANCE < self.env.now();
@@ -382,6 +374,13 @@ impl ArchiveStatus {
             (Some(error), ..) if is_permanent(&error) => (error.kind(), error.message().to_owned()),
             (Some(error), ..) => (ErrorKind::QuorumUnavailable, error.message().to_owned()),
             (None, Some(activity), _) => (ErrorKind::QuorumUnavailable, activity),
+            (None, None, Some(wait)) if self.life.look(Life::wait) == Some(Wait::Load) => {
+                let advice = "If this lasts for minutes on slow links, raise timeouts.peer_ms and timeout_ms";
+                (
+                    ErrorKind::QuorumUnavailable,
+                    format!("it waits for {wait}. {advice}"),
+                )
+            }
             (None, None, Some(wait)) => {
                 (ErrorKind::QuorumUnavailable, format!("it waits for {wait}"))
             }

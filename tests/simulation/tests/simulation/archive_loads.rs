@@ -156,7 +156,7 @@ fn a_load_and_a_join_end_although_each_page_takes_longer_than_a_request_may() {
             delay_per_mb: SECOND * seconds,
             ..LinkQuality::default()
         };
-        app.network.set_usual(slow(6));
+        app.network.set_usual(slow(12));
         app.await_head("the load", &|head| head.restore.is_none())
             .await;
         let events = BucketSettings::eventual("large events", Replicas::Count(3));
