@@ -188,7 +188,7 @@ typedef struct rk_job_counts {
 } rk_job_counts;
 
 /* Receives a dead job, whose bytes are borrowed until it returns. Return RK_OK to get the next one. */
-typedef rk_status (*rk_dead_fn)(void *user, rk_bytes id, rk_bytes value, uint64_t attempts);
+typedef rk_status (*rk_dead_fn)(void *user, rk_bytes id, rk_bytes value, uint64_t attempts, rk_bytes error);
 
 /* Receives one log record at a time, on a thread of the library. target names the component, such as
    ringkeep::audit. Both strings are borrowed until the function returns. It may call the library. */
@@ -486,13 +486,14 @@ rk_status rk_push_async(rk_bucket *b,
 
 /* Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. lease_ms: how long
    the job stays claimed after this process has died; -1: 30 s. max_attempts: after this many attempts the job is
-   dead; -1: 5. The wait outlasts outages, and ends with RK_CLOSED when another thread closes the store. rk_close
-   waits for the claims that are neither done, released nor freed. */
+   dead; -1: 5. backoff_ms: the pause after its first failure, which grows fourfold; -1: 4 s. The wait outlasts outages,
+   and ends with RK_CLOSED when another thread closes the store. rk_close waits for the claims that have not ended. */
 rk_status rk_claim(rk_bucket *b,
                    rk_bytes queue,
                    int64_t lease_ms,
                    int64_t wait_ms,
                    int64_t max_attempts,
+                   int64_t backoff_ms,
                    rk_claim_handle **out,
                    rk_error *err);
 
@@ -503,6 +504,7 @@ rk_status rk_claim_async(rk_bucket *b,
                          int64_t lease_ms,
                          int64_t wait_ms,
                          int64_t max_attempts,
+                         int64_t backoff_ms,
                          rk_claim_handle **out,
                          rk_queue *q,
                          rk_done cb,
@@ -518,17 +520,24 @@ rk_bytes rk_claim_value(const rk_claim_handle *c);
 /* How often the job was claimed, including this time. 0 if c is NULL. */
 uint64_t rk_claim_attempts(const rk_claim_handle *c);
 
+/* The error with which the job has last failed. Empty if there is none, or if c is NULL. */
+rk_bytes rk_claim_error(const rk_claim_handle *c);
+
 /* Checks that this process still holds the job. RK_CONDITION_FAILED: the lease is lost or has ended. */
 rk_status rk_claim_check(const rk_claim_handle *c, rk_error *err);
 
-/* Removes the job from its queue. RK_CONDITION_FAILED: the lease was lost. Only the first of rk_claim_done and
-   rk_claim_release counts. */
+/* Removes the job from its queue. RK_CONDITION_FAILED: the lease was lost. RK_INVALID_ARGUMENT: the job has
+   ended before. */
 rk_status rk_claim_done(rk_claim_handle *c, rk_error *err);
+
+/* Gives the job back, to be claimed again after its backoff. After its last attempt, it is dead. It keeps the first
+   1,000 bytes of error, which is UTF-8. */
+rk_status rk_claim_fail(rk_claim_handle *c, rk_bytes error, rk_error *err);
 
 /* Gives the job back, to be claimed again after delay_ms. After its last attempt, it is dead. */
 rk_status rk_claim_release(rk_claim_handle *c, int64_t delay_ms, rk_error *err);
 
-/* Frees a claim. If the job is still held, it is given back in the background. */
+/* Frees a claim. If the job is still held, that counts as its failure. */
 void rk_claim_free(rk_claim_handle *c);
 
 /* Counts the jobs of a queue. */
