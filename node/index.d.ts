@@ -262,7 +262,7 @@ export class Bucket<V = Buffer> {
    * step by step, so the items may exceed the memory. If some items fail, it stores the others and throws
    * PartialFailureError. After 1,000 failures it reads no more.
    */
-  putMany(items: Iterable<[Bytes, Input<V>]> | AsyncIterable<[Bytes, Input<V>]>, o?: WriteManyOptions): Promise<void>
+  putMany(items: Iterable<readonly [Bytes, Input<V>]> | AsyncIterable<readonly [Bytes, Input<V>]>, o?: WriteManyOptions): Promise<void>
   /**
    * Returns keys and values in key order. This is not a snapshot. A conflict rejects one `next`; the scan can
    * continue.

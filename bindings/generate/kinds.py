@@ -46,7 +46,7 @@ KEY = Argument(
 )
 VALUE = replace(
     KEY,
-    python="T | str",
+    python="T | Value",
     from_python="self.view.codec.encode($)?",
     typescript="Input<V>",
     javascript="this.#view.codec.encode($)",

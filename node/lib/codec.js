@@ -120,13 +120,19 @@ function encodeSuffix(codec, value) {
 
 const codecs = { bytes, utf8, json }
 
+/** Whether the codec of an application runs. It may call the store, while further replies wait in the shared buffer. */
+const ownCodec = { runs: false }
+
 /** Adapts the codec of an application. */
 function custom(own) {
   const call = (name, argument) => {
+    ownCodec.runs = true
     try {
       return finished(own[name](argument))
     } catch (cause) {
       throw invalid(`the codec cannot ${name} the value: ${cause?.message ?? typeName(cause)}`, cause)
+    } finally {
+      ownCodec.runs = false
     }
   }
   return {
@@ -153,4 +159,4 @@ function decodedForError(codec, value) {
   }
 }
 
-module.exports = { codecOf, bytes, checkBytes, checkFunction, decodedForError, encodeSuffix, finished, isPromise, owned, shown, typeName }
+module.exports = { codecOf, bytes, checkBytes, checkFunction, decodedForError, encodeSuffix, finished, isPromise, json, ownCodec, owned, shown, typeName }

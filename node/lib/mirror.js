@@ -3,7 +3,7 @@
 // only compares one number.
 
 const { isUtf8 } = require('node:buffer')
-const { checkBytes } = require('./codec.js')
+const { checkBytes, json } = require('./codec.js')
 const { native, now, run, signalOf } = require('./operations.js')
 const { checkNames, milliseconds } = require('./options.js')
 const { dispose } = require('./strong.js')
@@ -32,7 +32,8 @@ class Mirror {
   }
 
   #decode(key, name) {
-    const value = frozen(now(() => native.mirrorGet(this.#native, checkBytes('the key', key)), this.#codec))
+    const decoded = now(() => native.mirrorGet(this.#native, checkBytes('the key', key)), this.#codec)
+    const value = this.#codec === json ? frozen(decoded) : decoded
     if (value !== undefined && name !== undefined) this.#decoded.set(name, value)
     return value
   }
@@ -88,12 +89,11 @@ function textOf(key) {
   return isUtf8(checkBytes('the key', key)) ? Buffer.from(key).toString() : undefined
 }
 
-/** Freezes the arrays and plain objects of a value, because all readers share it. */
+/** Freezes a JSON value, because all readers share it. */
 function frozen(value) {
   for (const left = [value]; left.length > 0; ) {
     const each = left.pop()
-    if (typeof each !== 'object' || each === null || Object.isFrozen(each)) continue
-    if (!Array.isArray(each) && Object.getPrototypeOf(each) !== Object.prototype) continue
+    if (typeof each !== 'object' || each === null) continue
     for (const part of Object.values(Object.freeze(each))) left.push(part)
   }
   return value

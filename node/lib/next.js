@@ -1,18 +1,76 @@
 'use strict'
 // Next.js loads the modules of an application while it builds them, but in its server only at their first request.
 
+const { createRequire } = require('node:module')
+const path = require('node:path')
+const { setTimeout: sleep } = require('node:timers/promises')
+const { inspect } = require('node:util')
 const { invalid } = require('./errors.js')
+
+const RETRY_PAUSE = 1000
 
 /** Whether `next build` runs. Its store must neither join the cluster, nor leave a directory in the image. */
 function isBuild({ NEXT_PHASE, RINGKEEP_CONNECT }) {
   return NEXT_PHASE === 'phase-production-build' && !RINGKEEP_CONNECT
 }
 
+/** Tells Next.js that the present page or route needs a request. It then does not render that during the build. */
+function awaitRequest() {
+  try {
+    return createRequire(path.resolve('package.json'))('next/server').connection()
+  } catch (error) {
+    // A module may use the store while it loads.
+    if (!error.message.includes('outside a request scope')) throw error
+  }
+}
+
+/** Keeps the empty store of the build out of all pages. This changes classes, but only in a process of `next build`. */
+function preventPrerendering(...classes) {
+  for (const { prototype } of classes) {
+    for (const name of Object.getOwnPropertyNames(prototype)) {
+      const method = prototype[name]
+      if (['constructor', 'queue', 'watch', 'subscribe'].includes(name)) continue
+      async function call(...args) {
+        await awaitRequest()
+        return method.apply(this, args)
+      }
+      async function* iterate(...args) {
+        yield* await call.apply(this, args)
+      }
+      prototype[name] = ['scan', 'dead', 'jobs'].includes(name) ? iterate : call
+    }
+  }
+}
+
 const isServer = () => process.title.startsWith('next-server')
+
+/** Whether the server still waits for `register` in instrumentation.ts. Older versions only tell whether there is one. */
+function isRegistering() {
+  const loaded = (name) => Object.keys(require.cache).find((file) => file.endsWith(name))
+  const globals = require.cache[loaded('instrumentation-globals.external.js')]?.exports
+  if (globals?.ensureInstrumentationRegistered) return inspect(globals.ensureInstrumentationRegistered()).includes('<pending>')
+  return loaded(path.join('server', 'instrumentation.js')) !== undefined
+}
+
+/** Next.js keeps the error of a module for good. So its server waits for a cluster that is away. */
+async function patiently(open) {
+  for (;;) {
+    try {
+      return await open()
+    } catch (error) {
+      if (!isServer() || !error.retryable) throw error
+      console.error(`ringkeep: ${error.message}`)
+      await sleep(RETRY_PAUSE)
+    }
+  }
+}
+
+let hasStartedEarly = false
 
 /** Refuses a replica that would pass its probe before it has the data. A deployment could then replace all that have it. */
 function checkEarlyStart() {
-  if (!isServer() || Object.keys(require.cache).some((file) => /[\\/]server[\\/]instrumentation\.js$/.test(file))) return
+  hasStartedEarly ||= !isServer() || isRegistering()
+  if (hasStartedEarly) return
   throw invalid(
     'Next.js has passed its probe before it opened this ephemeral store, so a deployment could lose all data. Await ' +
       'fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
@@ -26,4 +84,4 @@ function delayExit(finish) {
   process.exit = (code) => void finish().then(() => exit(code))
 }
 
-module.exports = { checkEarlyStart, delayExit, isBuild }
+module.exports = { checkEarlyStart, delayExit, isBuild, patiently, preventPrerendering }

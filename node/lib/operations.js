@@ -10,7 +10,7 @@ const { setImmediate, setInterval } = require('node:timers')
 const { scratch } = require('./memory.js')
 const { load } = require('./native.js')
 const { decode } = require('./reply.js')
-const { bytes, typeName } = require('./codec.js')
+const { bytes, ownCodec, typeName } = require('./codec.js')
 const { CanceledError, RingkeepError, failure, invalid } = require('./errors.js')
 
 const native = load()
@@ -81,6 +81,7 @@ function replyOf(length, codec) {
  * decoded reply.
  */
 function run(start, signal, codec = bytes, finish = same) {
+  if (ownCodec.runs) return aside(run, start, signal, codec, finish)
   try {
     if (signal !== undefined && signal.aborted) throw canceled(signal)
     if (deferred !== undefined) beforeNextOperation(undefined)
@@ -105,10 +106,23 @@ function rejected(error) {
 
 /** As `run`, for operations that never wait. */
 function now(start, codec = bytes) {
+  if (ownCodec.runs) return aside(now, start, codec)
   try {
     return replyOf(start(), codec)
   } catch (error) {
     throw ours(error)
+  }
+}
+
+/** Makes a call from within a codec, and keeps the replies that are being decoded. */
+function aside(call, ...args) {
+  const replies = Buffer.from(scratch)
+  ownCodec.runs = false
+  try {
+    return call(...args)
+  } finally {
+    ownCodec.runs = true
+    replies.copy(scratch)
   }
 }
 

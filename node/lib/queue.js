@@ -10,9 +10,11 @@ const { prepare } = require('./replica.js')
 const { asyncDispose, traceparentOf } = require('./strong.js')
 
 const CONCURRENCY = 8
+/** The time between two looks at the running jobs. */
+const POLL_INTERVAL = 100
 
-/** The private members of a claim that its queue needs. */
-let hasEnded, leaveLoop
+/** Returns the native part of a claim. */
+let nativeOf
 
 class Queue {
   #bucket
@@ -51,7 +53,7 @@ class Queue {
     const job = await this.#claim(native.bucketClaim, o)
     if (fn === undefined || job === undefined) return job
     const result = await handle(job, fn)
-    if (!hasEnded(job)) await job.done()
+    if (!nativeOf(job).hasEnded) await job.done()
     return result
   }
 
@@ -61,10 +63,11 @@ class Queue {
     return claimed === null ? undefined : new Claim(claimed, this.#codec, stop)
   }
 
-  /** The next job of a worker, or `undefined` if that stops. */
+  /** The next job of a worker. `undefined` if there is none after `wait`, and `null` if the worker stops. */
   #next(o) {
     return this.#claim(native.bucketNextJob, o).catch((error) => {
       if (error?.code !== 'RINGKEEP_CLOSED' && !o.signal?.aborted) throw error
+      return null
     })
   }
 
@@ -80,19 +83,19 @@ class Queue {
     checkFunction('onError must be a function', onError)
     const signal = signalOf(o)
     prepare()
-    const lanes = new Set()
-    let wake
+    const lanes = new Lanes()
     try {
-      for (let job; (job = await this.#next({ lease, wait, signal })); ) {
-        const lane = this.#drain(job, handler, { lease, signal, onError }).then(() => {
-          lanes.delete(lane)
-          wake?.()
-        })
-        lanes.add(lane)
-        if (lanes.size === concurrency) await new Promise((resolve) => (wake = resolve))
+      for (;;) {
+        // A running job may still push others, or return.
+        const wasBusy = lanes.size > 0
+        const job = await this.#next({ lease, wait, signal })
+        if (job === null || (job === undefined && !wasBusy)) return
+        if (job !== undefined) lanes.add(job, this.#drain(job, handler, { lease, signal, onError }))
+        else if (lanes.size > 0) await lanes.pause()
+        await lanes.fewerThan(concurrency)
       }
     } finally {
-      await Promise.all(lanes)
+      await lanes.fewerThan(1)
     }
   }
 
@@ -100,7 +103,7 @@ class Queue {
     for (let job = first; job !== undefined; ) {
       try {
         await handle(job, handler)
-        if (!hasEnded(job)) await job.done()
+        if (!nativeOf(job).hasEnded) await job.done()
       } catch (error) {
         await (async () => onError(error, job))().catch((own) => logFailure(own, job))
       }
@@ -161,29 +164,67 @@ class Queue {
   }
 }
 
+/** The lanes of a worker, each by its first job. */
+class Lanes {
+  #jobs = new Set()
+  #wake
+
+  get size() {
+    return this.#jobs.size
+  }
+
+  async add(job, running) {
+    this.#jobs.add(job)
+    await running
+    this.#jobs.delete(job)
+    this.#wake?.()
+  }
+
+  /** Waits a moment, or until a lane ends. */
+  async pause() {
+    const ended = new Promise((resolve) => (this.#wake = resolve))
+    const timer = setTimeout(this.#wake, POLL_INTERVAL)
+    await ended
+    clearTimeout(timer)
+  }
+
+  async fewerThan(count) {
+    while (this.size >= count && !nativeOf(this.#jobs.values().next().value).isOverdue) await this.pause()
+  }
+}
+
+function leaveLoop(job) {
+  return run((id) => nativeOf(job).leaveLoop(id)).catch(() => {})
+}
+
 /** Runs the function of the application. If that throws, the job fails. */
 async function handle(job, fn) {
+  nativeOf(job).setHandling(true)
   try {
     return finished(await fn(job))
   } catch (error) {
     await failUnlessEnded(job, error)
     throw error
+  } finally {
+    nativeOf(job).setHandling(false)
   }
 }
 
 /** If this does not arrive, the job returns after its lease. */
 async function failUnlessEnded(job, error) {
-  if (!hasEnded(job)) await job.fail(error).catch(() => {})
+  if (!nativeOf(job).hasEnded) await job.fail(error).catch(() => {})
 }
 
 function logFailure(error, { id, attempts }) {
   console.error(`ringkeep: job ${id} has failed in attempt ${attempts}:`, error)
 }
 
-/** The text that a failed job keeps. Anything can be thrown. */
-function describe(error) {
+/** The text that a failed job keeps, with its first causes. Anything can be thrown. */
+function describe(error, depth = 3) {
   try {
-    return typeof error === 'string' || typeof error?.stack === 'string' ? String(error) : inspect(error)
+    const text = typeof error === 'string' || typeof error?.stack === 'string' ? String(error) : inspect(error)
+    const cause = error?.cause ?? error?.errors?.[0]
+    return depth > 0 && cause ? `${text}, caused by ${describe(cause, depth - 1)}` : text
   } catch {
     return 'an error without a text'
   }
@@ -194,8 +235,7 @@ class Claim {
   #signal
 
   static {
-    hasEnded = (job) => job.#native.hasEnded
-    leaveLoop = (job) => run((id) => job.#native.leaveLoop(id)).catch(() => {})
+    nativeOf = (job) => job.#native
   }
 
   constructor(claimed, codec, signal) {

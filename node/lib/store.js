@@ -10,6 +10,7 @@ const { IoError, invalid } = require('./errors.js')
 const next = require('./next.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
+const { Queue } = require('./queue.js')
 const { isEphemeral, prepare, replicas } = require('./replica.js')
 const { asyncDispose } = require('./strong.js')
 
@@ -152,11 +153,14 @@ async function fromEnv(path, o = {}) {
   const directory = path === undefined ? undefined : pathText(path)
   // A test may have replaced `process.env` by an object with values of any type.
   const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
-  if (next.isBuild(variables)) return open()
+  if (next.isBuild(variables)) {
+    next.preventPrerendering(Bucket, Queue)
+    return open()
+  }
   if (isEphemeral() && !variables.RINGKEEP_CONNECT) next.checkEarlyStart()
   if (o.wait !== undefined) variables.RINGKEEP_WAIT = String(o.wait)
   if (addon.wouldSaveAtClose(directory, variables)) prepare()
-  return run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)
+  return next.patiently(() => run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient))
 }
 
 function nodeOrClient(_, id) {

@@ -7,7 +7,7 @@ test clusters in one process, and `ringkeep.errors` lists all errors.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
 from . import _exit as _exit
@@ -45,6 +45,7 @@ from ._types import (
     RateLimit,
     ReadOptions,
     Resolver,
+    Seconds,
     Settings,
     TlsConfig,
     Value,
@@ -124,6 +125,29 @@ __all__ = [
 __version__: str = _ringkeep.__version__
 
 Mapping.register(Mirror)
+
+
+def _work(
+    self: Queue[Any],
+    handler: Callable[[Claim[Any]], object],
+    /,
+    *,
+    concurrency: int = 8,
+    lease: Seconds = 30,
+    wait: Seconds | None = None,
+) -> None:
+    """Calls `handler` with each job, in up to `concurrency` threads. The job is done if that returns, and fails if it raises.
+
+    The worker outlasts outages. It stops at `close` and at SIGTERM, or if there is no job for `wait` seconds. This call
+    returns once its running jobs have ended, or have run out of time.
+    """
+    from ._worker import work
+
+    work(self, handler, concurrency=concurrency, lease=lease, wait=wait)
+
+
+# Not a native method: at its exit, Python aborts if it ends a daemon thread within one.
+Queue.work = _work  # type: ignore[method-assign]
 
 
 def open(

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
+import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from . import _worker
 from ._callbacks import finished
@@ -30,26 +31,40 @@ class Worker(Generic[T]):
         self._handler = handler
         self._concurrency = concurrency
         self._lease = lease
-        self._pool = ThreadPoolExecutor(concurrency, "ringkeep-worker")
+        #: The tasks, each with its first job.
+        self._tasks: dict[asyncio.Task[None], Claim[T]] = {}
         self._is_stopping = False
 
     async def run(self, wait: Seconds | None) -> None:
         """After a cancellation, this waits for the running jobs. A second one cancels them."""
-        tasks: set[asyncio.Task[None]] = set()
         try:
             with suppress(Closed):
-                while job := await self._queue._next(self._lease, wait):
-                    task = asyncio.create_task(self._drain(job))
-                    tasks.add(task)
-                    task.add_done_callback(tasks.discard)
-                    while len(tasks) >= self._concurrency:
-                        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            if tasks:
-                await asyncio.wait(tasks)
+                while await self._start_task(wait):
+                    await self._await_fewer_than(self._concurrency)
         finally:
             self._is_stopping = True
-            await asyncio.gather(*tasks, return_exceptions=True)
-            self._pool.shutdown(wait=False)
+            try:
+                await self._await_fewer_than(1)
+            finally:
+                for task in self._tasks:
+                    task.cancel()
+
+    async def _start_task(self, wait: Seconds | None) -> bool:
+        was_busy = bool(self._tasks)
+        if job := await self._queue._next(self._lease, wait):
+            task = asyncio.create_task(self._drain(job))
+            self._tasks[task] = job
+            task.add_done_callback(self._tasks.pop)
+        elif self._tasks:
+            await self._pause()
+        return was_busy or job is not None
+
+    async def _await_fewer_than(self, tasks: int) -> None:
+        while len(self._tasks) >= tasks and not next(iter(self._tasks.values()))._native._is_overdue():
+            await self._pause()
+
+    async def _pause(self) -> None:
+        await asyncio.wait(self._tasks, timeout=_worker.POLL_INTERVAL, return_when=asyncio.FIRST_COMPLETED)
 
     async def _drain(self, job: Claim[T] | None) -> None:
         # If an error lasts, the waiting claim raises it.
@@ -73,10 +88,40 @@ class Worker(Generic[T]):
             if inspect.iscoroutinefunction(self._handler):
                 result: object = self._handler(job)
             else:
-                running = self._pool.submit(contextvars.copy_context().run, _worker.call, self._handler, job)
-                result = await asyncio.wrap_future(running)
+                result = await _call_in_thread(self._handler, job)
             finished(await result if inspect.isawaitable(result) else result)
         except asyncio.CancelledError as error:
             if (task := asyncio.current_task()) and task.cancelling():
                 raise
             raise RuntimeError("the handler has awaited something that was cancelled") from error
+
+
+async def _call_in_thread(handler: Callable[[Claim[T]], object], job: Claim[T]) -> object:
+    """The thread is a daemon, so that a job that has run out of time does not keep the process alive."""
+    outcome: Future[object] = Future()
+    outcome.set_running_or_notify_cancel()
+
+    def run(view: _BlockingJob) -> None:
+        try:
+            outcome.set_result(_worker.call(handler, view))
+        except Exception as error:
+            outcome.set_exception(error)
+
+    context = contextvars.copy_context()
+    threading.Thread(target=context.run, args=[run, _BlockingJob(job)], name="ringkeep-worker", daemon=True).start()
+    return await asyncio.wrap_future(outcome)
+
+
+class _BlockingJob:
+    """A job for a plain function, which cannot await `fail`. In another thread, such a call runs to its end."""
+
+    def __init__(self, job: Claim[Any]) -> None:
+        self._job = job
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.current_thread()
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(self._job, name)
+        if name not in ("done", "fail", "release") or threading.current_thread() is self._thread:
+            return member
+        return lambda *given, **named: asyncio.run_coroutine_threadsafe(member(*given, **named), self._loop).result()

@@ -13,7 +13,7 @@ from typing import Generic, Self, TypeVar
 from . import _replica, _ringkeep
 from ._pending import settled
 from ._strong import mark_repeated
-from ._types import DeadJob, QueueStats, Seconds
+from ._types import DeadJob, QueueStats, Seconds, Value
 from .errors import Closed, Error
 
 T = TypeVar("T")
@@ -37,7 +37,7 @@ class Queue(Generic[T]):
 
     async def push(
         self,
-        value: T | str,
+        value: T | Value,
         /,
         *,
         delay: Seconds = 0,

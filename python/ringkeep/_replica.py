@@ -46,6 +46,8 @@ class _Phase(enum.Enum):
 
 
 _phase = _Phase.RUNNING
+#: The calls of `work` that have threads. The exit waits for their jobs.
+workers: set[object] = set()
 
 
 def prepare() -> None:
@@ -59,7 +61,8 @@ def prepare() -> None:
 
 def handle_sigterm() -> None:
     """Called before such a node opens, or a worker starts. A handler of the application stays."""
-    if sys.modules.keys() & {"uvicorn", "gunicorn", "celery"}:
+    # The main thread may still start a server.
+    if sys.modules.keys() & {"uvicorn", "gunicorn", "celery"} or threading.current_thread() is not threading.main_thread():
         _start_watching()
     handler = signal.getsignal(signal.SIGTERM)
     if handler != signal.SIG_DFL:
@@ -70,14 +73,9 @@ def handle_sigterm() -> None:
         _ringkeep.close_at_sigterm()
 
 
-def is_exit_due() -> bool:
-    """Whether SIGTERM has come, and the running jobs have had their time."""
-    return _phase is _Phase.EXITING
-
-
 @atexit.register
 def _await_jobs() -> None:
-    if _is_stopping():
+    if workers or _is_stopping():
         _ringkeep.stop_workers()
     while _ringkeep.are_workers_finishing():
         time.sleep(_JOB_INTERVAL)
@@ -134,6 +132,7 @@ def _watch_server(listeners: set[str]) -> None:
     """Begins the handover once the server has got SIGTERM. It waits for open streams or tasks until it is killed."""
     _signals.leave_to_application()
     while not _is_stopping() or _is_replaced(listeners):
+        _let_uvicorn_exit(signal.getsignal(signal.SIGTERM))
         time.sleep(_WATCH_INTERVAL)
     _ringkeep.begin_termination()
 

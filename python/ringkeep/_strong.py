@@ -12,7 +12,7 @@ from typing import Generic, Self, TypeVar
 from . import _ringkeep
 from ._callbacks import finished
 from ._pending import settled
-from ._types import Key, Seconds
+from ._types import Key, Seconds, Value
 from .errors import ConditionFailed, Error, InvalidArgument
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class Transaction(Generic[T]):
         self._check()
         return await settled(self._native.get(key, default))
 
-    def put(self, key: Key, value: T | str, /, *, ttl: Seconds | None = None) -> None:
+    def put(self, key: Key, value: T | Value, /, *, ttl: Seconds | None = None) -> None:
         """Stores a value at the end of the transaction. Without `ttl`, a key that was read keeps its expiry."""
         self._check()
         self._native.put(key, value, ttl=ttl)
@@ -46,12 +46,12 @@ class Transaction(Generic[T]):
         self._check()
         self._native.delete(key)
 
-    def push(self, queue: Key, value: T | str, /, *, delay: Seconds = 0, traceparent: str | None = None) -> None:
+    def push(self, queue: Key, value: T | Value, /, *, delay: Seconds = 0, traceparent: str | None = None) -> None:
         """Adds a job to a queue at the end of the transaction. The name of the queue needs the same `{tag}`."""
         self._check()
         self._native.push(queue, value, delay=delay, traceparent=traceparent)
 
-    def __setitem__(self, key: Key, value: T | str, /) -> None:
+    def __setitem__(self, key: Key, value: T | Value, /) -> None:
         self.put(key, value)
 
     def __delitem__(self, key: Key, /) -> None:

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The seconds after which a waiting main thread runs the handlers of signals that another thread has received.
-_SIGNAL_INTERVAL = 0.1
+#: The seconds between two looks at the running jobs.
+POLL_INTERVAL = 0.1
 _logger = logging.getLogger("ringkeep.worker")
 
 
@@ -41,11 +41,14 @@ def is_stop(error: BaseException, /) -> bool:
     return isinstance(error, KeyboardInterrupt) or asyncio is not None and isinstance(error, asyncio.CancelledError)
 
 
-def describe(error: object, /) -> str:
-    """The text that a failed job keeps."""
+def describe(error: object, depth: int = 3, /) -> str:
+    """The text that a failed job keeps, with its first causes."""
     text = type(error).__qualname__
     with suppress(Exception):
         text = error if isinstance(error, str) else f"{text}: {error}".removesuffix(": ")
+        cause = error.exceptions[0] if isinstance(error, BaseExceptionGroup) else getattr(error, "__cause__", None)
+        if depth > 0 and cause is not None and (reason := describe(cause, depth - 1)) not in text:
+            text += f", caused by {reason}"
     return text.encode(errors="backslashreplace").decode()
 
 
@@ -105,35 +108,41 @@ class _Worker(Generic[T]):
         self._context = contextvars.copy_context()
         self._coroutines = _EventLoop()
         self._is_stopping = False
-        self._threads: set[threading.Thread] = set()
+        #: The threads, each with its first job.
+        self._threads: dict[threading.Thread, Claim[T]] = {}
         self._ended = threading.Condition()
 
     def run(self, concurrency: int, wait: Seconds | None) -> None:
+        _replica.workers.add(self)
         try:
             with suppress(Closed):
-                while job := self._queue._next(self._lease, wait):
-                    thread = threading.Thread(target=self._drain, args=[job], name="ringkeep-worker", daemon=True)
-                    with self._ended:
-                        thread.start()
-                        self._threads.add(thread)
+                while self._start_thread(wait):
                     self._await_fewer_than(concurrency)
-            self._await_fewer_than(1)
-        except SystemExit:
-            self._is_stopping = True
-            if not _replica.is_exit_due():
-                self._await_fewer_than(1)
-            raise
-        except BaseException:
-            self._is_stopping = True
-            self._await_fewer_than(1)
-            raise
         finally:
-            self._coroutines.close()
+            self._is_stopping = True
+            try:
+                self._await_fewer_than(1)
+            finally:
+                _replica.workers.discard(self)
+                self._coroutines.close()
+
+    def _start_thread(self, wait: Seconds | None) -> bool:
+        """Waits for a job. Returns False if the worker is idle. A running job may still push others, or return."""
+        was_busy = bool(self._threads)
+        job = self._queue._next(self._lease, wait)
+        with self._ended:
+            if job:
+                thread = threading.Thread(target=self._drain, args=[job], name="ringkeep-worker", daemon=True)
+                thread.start()
+                self._threads[thread] = job
+            elif self._threads:
+                self._ended.wait(POLL_INTERVAL)
+        return was_busy or job is not None
 
     def _await_fewer_than(self, threads: int) -> None:
         with self._ended:
-            while len(self._threads) >= threads:
-                self._ended.wait(_SIGNAL_INTERVAL)
+            while len(self._threads) >= threads and not next(iter(self._threads.values()))._is_overdue():
+                self._ended.wait(POLL_INTERVAL)
 
     def _drain(self, job: Claim[T] | None) -> None:
         try:
@@ -146,7 +155,7 @@ class _Worker(Generic[T]):
                     job = self._queue._next(self._lease, 0)
         finally:
             with self._ended:
-                self._threads.discard(threading.current_thread())
+                self._threads.pop(threading.current_thread(), None)
                 self._ended.notify()
 
     def _handle(self, job: Claim[T]) -> None:
@@ -161,7 +170,8 @@ class _Worker(Generic[T]):
 def call(function: Callable[[Any], object], argument: object, /) -> object:
     """Calls a handler in a thread. No signal arrives there, so each exception is a failure, even `SystemExit`."""
     try:
-        return function(argument)
+        result = function(argument)
+        return result.result() if isinstance(result, Future) else result
     except BaseException as error:
         # A future of asyncio refuses `StopIteration`.
         if isinstance(error, Exception) and not isinstance(error, StopIteration):
@@ -196,8 +206,11 @@ class _EventLoop:
 
     @staticmethod
     def _serve(loop: AbstractEventLoop) -> None:
-        loop.run_forever()
-        loop.close()
+        while not loop.is_closed():
+            # These end the loop if any task raises them. Their job then fails.
+            with suppress(SystemExit, KeyboardInterrupt):
+                loop.run_forever()
+                loop.close()
 
     def close(self) -> None:
         if self._loop is not None:

@@ -39,6 +39,7 @@ from ._types import (
     Seconds,
     Settings,
     TlsConfig,
+    Value,
     WriteOptions,
 )
 from ._watch import Feed, Mirror, OpeningFeed
@@ -81,7 +82,7 @@ class Bucket(Generic[T]):
     async def put(
         self,
         key: Key,
-        value: T | str,
+        value: T | Value,
         /,
         *,
         context: Context | None = None,
@@ -132,7 +133,7 @@ class Bucket(Generic[T]):
     async def append(
         self,
         key: Key,
-        value: T | str,
+        value: T | Value,
         /,
         *,
         ttl: Seconds | None = None,
@@ -190,7 +191,7 @@ class Bucket(Generic[T]):
             raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
-    async def publish(self, channel: Key, value: T | str, /, *, timeout: Seconds | None = None) -> None:
+    async def publish(self, channel: Key, value: T | Value, /, *, timeout: Seconds | None = None) -> None:
         """Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored."""
         outcome = self._native.publish(channel, value, timeout=timeout)
         return await end(outcome) if isinstance(outcome, Pending) else outcome
@@ -218,7 +219,7 @@ class Bucket(Generic[T]):
     async def merge(
         self,
         key: Key,
-        fn: Callable[[Sequence[T]], T | str | None | Awaitable[T | str | None]],
+        fn: Callable[[Sequence[T]], T | Value | None | Awaitable[T | Value | None]],
         /,
         **options: Unpack[WriteOptions],
     ) -> T | None:
@@ -237,7 +238,7 @@ class Bucket(Generic[T]):
     async def update(
         self,
         key: Key,
-        fn: Callable[[T | None], T | str | None | Awaitable[T | str | None]],
+        fn: Callable[[T | None], T | Value | None | Awaitable[T | Value | None]],
         /,
         *,
         ttl: Seconds | None = None,
@@ -310,7 +311,7 @@ class Bucket(Generic[T]):
     async def get_or_set(
         self,
         key: Key,
-        compute: Callable[[], T | str | Awaitable[T | str]],
+        compute: Callable[[], T | Value | Awaitable[T | Value]],
         /,
         *,
         ttl: Seconds | None = None,
@@ -385,7 +386,7 @@ class Bucket(Generic[T]):
 
     async def put_many(
         self,
-        items: Mapping[K, T | str] | Iterable[tuple[Key, T | str]] | AsyncIterable[tuple[Key, T | str]],
+        items: Mapping[K, T | Value] | Iterable[tuple[Key, T | Value]] | AsyncIterable[tuple[Key, T | Value]],
         /,
         **options: Unpack[WriteOptions],
     ) -> None:

@@ -200,4 +200,24 @@ def test_an_own_codec_converts_values_changes_and_jobs(node: ringkeep.Node) -> N
     node.queue("mail").push("no number")
     numbers.queue("mail", max_attempts=1).work(lambda job: job.value, wait=0)
     [dead] = numbers.queue("mail").dead()
-    assert dead.value == b"no number" and dead.error.startswith("ValueError")
+    assert dead.value == b"no number" and "ValueError" in dead.error
+
+
+def test_a_failure_counts_if_the_handler_only_reports_it_or_returns_its_future() -> None:
+    async def main() -> None:
+        async with ringkeep.aio.open(timeout_ms=60_000) as db:
+            mail = db.queue("mail", max_attempts=1)
+            for handler in (lambda job: [job.fail("by hand")], lambda job: pool.submit(divmod, 1, 0)):
+                await mail.push("job")
+                await mail.work(handler, wait=0)
+            assert [job.error.split(":")[0] async for job in mail.dead()] == ["by hand", "ZeroDivisionError"]
+
+    with ThreadPoolExecutor() as pool:
+        asyncio.run(main())
+
+
+def test_work_returns_after_close_although_its_handler_hangs(node: ringkeep.Node) -> None:
+    node.queue("mail").push("job")
+    returned = threading.Event()
+    node.queue("mail").work(lambda job: (node.close(2), returned.wait()))
+    returned.set()

@@ -155,9 +155,13 @@ def test_the_standalone_output_of_next_survives_a_deployment(site: Site) -> None
     site.deploy(["node", ".next/standalone/server.js"])
 
 
-def test_next_refuses_an_ephemeral_store_that_opens_late(site: Site) -> None:
-    site.write(*(name for name in NEXT_FILES if name != "instrumentation.ts"))
+def test_next_prerenders_nothing_from_the_store_and_refuses_an_ephemeral_store_that_opens_late(site: Site) -> None:
+    site.write(*NEXT_FILES)
+    (site.folder / "instrumentation.ts").write_text("export function register() {}")
+    (site.folder / "next.config.ts").write_text(FILES["next.config.ts"].replace("{", "{ cacheComponents: true,"))
+    (site.folder / "app/route.ts").write_text("import { db } from '../db'\nexport const GET = async () => Response.json(await db.count())")
     run(site.folder, *NEXT, "build")
+    assert not (site.folder / ".next/server/app/index.body").exists()
     server = site.start_replica(["node", ".next/standalone/server.js"])
     until(server.answers)
     with pytest.raises(urllib.error.HTTPError):

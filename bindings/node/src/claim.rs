@@ -65,6 +65,18 @@ impl Claim {
         self.claim.has_ended()
     }
 
+    /// Notes whether the handler of the job runs.
+    #[napi]
+    pub fn set_handling(&self, runs: bool) {
+        self.claim.set_handling(runs);
+    }
+
+    /// Whether the worker should no longer wait for its jobs.
+    #[napi(getter)]
+    pub fn is_overdue(&self) -> bool {
+        self.claim.is_overdue()
+    }
+
     /// Notes that the worker's loop ends with this job.
     #[napi]
     pub fn leave_loop(&self, id: u32) -> i64 {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyMemoryView, PyString};
@@ -66,7 +67,7 @@ pub(crate) enum Codec {
     Custom(Arc<Functions>),
 }
 
-/// The codec of an application. Its exceptions reach the caller unchanged.
+/// The codec of an application.
 #[derive(Debug)]
 pub(crate) struct Functions {
     encode: Py<PyAny>,
@@ -122,7 +123,7 @@ impl Codec {
             }
             Self::Json => to_json(value),
             Self::Custom(codec) => bytes_of(
-                &callback(codec.encode.bind(value.py()), value)?,
+                &call_codec("encode", &codec.encode, value)?,
                 "result of encode",
             ),
         }
@@ -154,7 +155,7 @@ impl Codec {
             },
             Self::Json => from_json(py, bytes),
             Self::Custom(codec) => {
-                callback(codec.decode.bind(py), PyBytes::new(py, bytes)).map(Bound::unbind)
+                call_codec("decode", &codec.decode, &PyBytes::new(py, bytes)).map(Bound::unbind)
             }
         }
     }
@@ -166,6 +167,25 @@ impl Codec {
             Self::Utf8 | Self::Json | Self::Custom(_) => value.clone().unbind(),
         }
     }
+}
+
+/// An exception of the codec becomes the cause. By itself, a `KeyError` would look like an absent key.
+fn call_codec<'py>(
+    name: &str,
+    function: &Py<PyAny>,
+    argument: &Bound<'py, PyAny>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let py = argument.py();
+    callback(function.bind(py), argument).map_err(|cause| {
+        if !cause.is_instance_of::<PyException>(py) {
+            return cause;
+        }
+        invalid_from(
+            py,
+            format!("the codec cannot {name} the value: {cause}"),
+            cause,
+        )
+    })
 }
 
 fn to_json(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {

@@ -87,22 +87,6 @@ impl Queue {
         self.start(py, operation)
     }
 
-    /// Calls `handler` with each job, in up to `concurrency` threads. The job is done if that returns, and fails if it
-    /// raises.
-    ///
-    /// The worker outlasts outages. It stops at `close` and at SIGTERM, or if there is no job for `wait` seconds.
-    /// This call returns once its running jobs have ended.
-    #[pyo3(signature = (handler, /, **options), text_signature = "($self, handler, /, *, concurrency=8, lease=30, wait=None)")]
-    fn work<'py>(
-        slf: &Bound<'py, Self>,
-        handler: &Object<'py>,
-        options: Option<&Bound<'py, PyDict>>,
-    ) -> PyResult<Object<'py>> {
-        slf.py()
-            .import("ringkeep._worker")?
-            .call_method("work", (slf, handler), options)
-    }
-
     /// Yields the jobs for a loop of your own, which stops as `work` does. Use each in `with`, or it is not done.
     #[pyo3(signature = (**options), text_signature = "($self, *, lease=30, wait=None)")]
     fn jobs<'py>(
@@ -290,6 +274,11 @@ impl Claim {
             .run_plain(py, self.handle.end(JobEnd::Release(delay)))
     }
 
+    /// Whether the worker should no longer wait for its jobs.
+    fn _is_overdue(&self) -> bool {
+        self.handle.is_overdue()
+    }
+
     /// Notes that the worker's loop ends with this job.
     fn _leave_loop(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.caller
@@ -302,6 +291,7 @@ impl Claim {
     #[pyo3(signature = (error, /))]
     fn _end(&self, error: &Object<'_>) -> PyResult<Py<PyAny>> {
         let py = error.py();
+        self.handle.set_handling(false);
         if self.handle.has_ended() {
             return Ok(py.None());
         }
@@ -337,6 +327,7 @@ impl Claim {
                 "the job has ended already: use it in only one block",
             ));
         }
+        slf.get().handle.set_handling(true);
         Ok(slf)
     }
 

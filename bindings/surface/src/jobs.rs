@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringkeep_base::error::Result;
+use ringkeep_base::env::Deadline;
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::sync::Mutex;
 use ringkeep_store::{Claim, ClaimJob, DeadJob, Queue, QueueStats};
 
@@ -29,7 +30,9 @@ struct Claimed {
     /// Whether anybody has looked at the job. If not, its call was canceled, and that is no attempt.
     seen: AtomicBool,
     /// For the job of a loop, until it has ended.
-    working: Mutex<Option<Working>>,
+    working: Mutex<Option<Arc<Working>>>,
+    /// The same while its handler runs, which may go on after the end of the job.
+    handling: Mutex<Option<Arc<Working>>>,
 }
 
 impl Claimed {
@@ -37,7 +40,8 @@ impl Claimed {
         Self {
             claim,
             seen: AtomicBool::new(false),
-            working: Mutex::new(working),
+            working: Mutex::new(working.map(Arc::new)),
+            handling: Mutex::default(),
         }
     }
 
@@ -102,6 +106,19 @@ impl ClaimHandle {
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.0.object().is_ok_and(|held| held.claim().has_ended())
+    }
+
+    /// Notes whether the handler or the block of the job runs. The process waits for that at SIGTERM.
+    pub fn set_handling(&self, runs: bool) {
+        if let Ok(held) = self.0.object() {
+            *held.handling.lock() = held.working.lock().clone().filter(|_| runs);
+        }
+    }
+
+    /// Whether the worker should no longer wait for its jobs: the store has closed, or their time after SIGTERM is over.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        self.0.open().is_err() || crate::workers::deadline().is_some_and(Deadline::passed)
     }
 
     /// Notes that the worker's loop ends with this job, and so takes none that its `done` claims.
@@ -198,7 +215,7 @@ impl BucketHandle {
             let working = working?;
             let claimed = tokio::select! {
                 biased;
-                () = working.stopping().wait() => None,
+                () = working.stopping().wait() => return Err(Error::new(ErrorKind::Closed, "the process is ending")),
                 claimed = request?.wait(wait.unwrap_or(Duration::MAX)).into_future() => claimed?,
             };
             let Some(claim) = claimed else {

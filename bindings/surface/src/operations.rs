@@ -76,7 +76,7 @@ pub enum Operation {
         max_attempts: Option<u64>,
         backoff: Option<Duration>,
     },
-    /// A claim in a worker's loop. It waits without an end by default, and replies with nothing once the
+    /// A claim in a worker's loop. It waits without an end by default, and fails with `Closed` once the
     /// worker must stop.
     NextJob {
         queue: Bytes,

@@ -421,9 +421,15 @@ impl StoreHandle {
         }
         let inner = Arc::clone(&self.0);
         Op::new(&self.0.scope, Kind::Lifecycle, async move {
-            let time_left = inner.store()?.drain(timeout).await;
+            let store = inner.store()?;
+            let half = Duration::from_millis(store.driver().settings().timeouts.close_ms / 2);
+            let time_left = match (timeout, crate::workers::deadline()) {
+                // The time of the jobs has begun with SIGTERM.
+                (None, Some(deadline)) => deadline.limit(store.drain(None)).await.unwrap_or(half),
+                _ => store.drain(timeout).await,
+            };
             inner.scope.begin_close();
-            let closed = inner.store()?.close_now(time_left).await;
+            let closed = store.close_now(time_left).await;
             exit::forget(&inner.scope);
             inner.scope.end().await;
             closed

@@ -67,12 +67,15 @@ pub(crate) fn stop(time: Duration) {
     }
 }
 
+/// When the time of the jobs is over, if the termination of this process has stopped a worker.
+pub(crate) fn deadline() -> Option<Deadline> {
+    *WORKERS.get()?.deadline.lock()
+}
+
 /// Whether the termination of this process has stopped a worker.
 #[must_use]
 pub fn were_stopped() -> bool {
-    WORKERS
-        .get()
-        .is_some_and(|workers| workers.deadline.lock().is_some())
+    deadline().is_some()
 }
 
 /// Whether a job of a stopped worker still runs, and has time left.

@@ -18,6 +18,7 @@ use ringkeep_base::CollectMap;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
+use ringkeep_base::settings::TimeoutSettings;
 use ringkeep_peers::{AdminOperation, no_cluster};
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{BucketSettings, Consistency};
@@ -26,6 +27,8 @@ use ringkeep_ring::{BucketSettings, Consistency};
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `close` tries to release locks, at most half of its timeout.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The default timeout of `close` while a worker runs a job. Most platforms kill a process 30 s after SIGTERM.
+const WORKER_CLOSE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Defaults for calls whose options and bucket specify nothing.
 #[derive(Clone, Copy, Debug, Default)]
@@ -259,7 +262,16 @@ impl Store {
     #[doc(hidden)]
     pub async fn drain(&self, timeout: Option<Duration>) -> Duration {
         let settings = self.0.driver.settings();
-        let timeout = timeout.unwrap_or(Duration::from_millis(settings.timeouts.close_ms));
+        let close_ms = settings.timeouts.close_ms;
+        let timeout = match timeout {
+            Some(timeout) => timeout,
+            None if close_ms == TimeoutSettings::default().close_ms
+                && self.0.locks.has_worker() =>
+            {
+                WORKER_CLOSE_TIMEOUT
+            }
+            None => Duration::from_millis(close_ms),
+        };
         // The time that stays for `close_now`, in which an ephemeral node also hands over its data.
         let kept = if settings.ephemeral {
             timeout / 2

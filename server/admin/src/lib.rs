@@ -118,7 +118,7 @@ pub fn open(mut settings: Settings, env: Env) -> BoxFuture<'static, Result<(Node
 /// connect and the cluster requires no client certificates.
 fn guarded(settings: &Settings, address: &str) -> Option<&'static str> {
     if settings.has_tls() {
-        return Some("this cluster requires certificates");
+        return Some("this cluster requires certificates or a secret");
     }
     let local = parse_address(address).is_ok_and(|(host, _)| is_loopback(&host));
     (!local).then_some("other machines can reach this page")

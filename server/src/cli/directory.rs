@@ -2,21 +2,29 @@
 //! its command ends.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use ringkeep::{Client, Env, Error, Node, Settings};
-use ringkeep_node::attached::{socket_in, visit};
+use ringkeep::{Client, Env, Error, Settings};
+use ringkeep_base::latch::Latch;
+use ringkeep_node::attached::{Visitor, socket_in};
 use tokio::runtime::Runtime;
 
 use super::outcome::Outcome;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs a command while the directory has a node.
 pub(super) fn with_node(directory: &Path, command: impl FnOnce() -> Outcome) -> Outcome {
     let runtime = Runtime::new()?;
     let env = Env::system(runtime.handle().clone())?;
-    let node: Option<Node> = runtime.block_on(visit(directory, &env))?;
+    let visitor = runtime.block_on(Visitor::enter(directory, env))?;
+    let end = Arc::new(Latch::default());
+    let ended = Arc::clone(&end);
+    let staying = runtime.spawn(async move { visitor.stay(&ended).await });
     let outcome = command();
-    let closed = node.map_or(Ok(()), |node| runtime.block_on(node.close(None)));
+    end.set();
+    let closed = runtime.block_on(staying).map_err(std::io::Error::from)?;
     outcome.and(closed.map_err(Into::into))
 }
 
@@ -27,7 +35,7 @@ pub(super) async fn connect(
     env: Env,
 ) -> Result<Client, Error> {
     let socket = socket_in(directory)?;
-    if !Path::new(&socket).exists() {
+    if !directory.join("FORMAT").exists() {
         let text = format!(
             "no process has {} open: start the application first",
             directory.display()
@@ -41,8 +49,14 @@ pub(super) async fn connect(
     }
     let deadline = env.deadline(settings.timeout());
     let client = Client::at_socket(&socket, settings, env)?;
-    client.status().await?;
-    // A node without a cluster has no topology, but still a status.
-    let _fetched = client.driver().refresh(deadline).await;
+    // The node may just pass from one process to another.
+    while client.driver().refresh(deadline).await.is_err() {
+        match client.status().await {
+            // A node without a cluster has no topology, but still a status.
+            Ok(status) if status.partitions == 0 || deadline.passed() => break,
+            Err(error) if deadline.passed() => return Err(error),
+            _ => client.env().sleep(RETRY_PAUSE).await,
+        }
+    }
     Ok(client)
 }

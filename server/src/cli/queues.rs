@@ -135,6 +135,9 @@ async fn list_dead(queue: Queue, out: Output, limit: usize) -> Outcome {
     if !out.json {
         out.table(&rows)?;
     }
+    if jobs.next().await?.is_some() {
+        complain("there are more dead jobs: raise --limit");
+    }
     Ok(())
 }
 

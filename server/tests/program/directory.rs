@@ -1,5 +1,6 @@
 //! Tests commands that reach a data directory with `--path`, and those for dead jobs.
 
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Command;
 
@@ -65,6 +66,40 @@ async fn commands_reach_an_open_and_a_closed_directory() {
         &run(path, "queues --json", 0),
         &[r#""waiting":1"#, r#""dead":0"#],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_gives_way_to_an_application_and_goes_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = async || {
+        let settings = Settings {
+            path: Some(folder.path().to_owned()),
+            timeout_ms: 60_000,
+            ..Settings::default()
+        };
+        Node::open(
+            settings,
+            Env::system(tokio::runtime::Handle::current()).unwrap(),
+        )
+        .await
+        .unwrap()
+    };
+    open().await.close(None).await.unwrap();
+    run(folder.path(), "put k first", 0);
+    let mut command = Command::new(PROGRAM);
+    command
+        .args(["watch", "--path"])
+        .arg(folder.path())
+        .stdout(std::process::Stdio::piped());
+    let mut watch = command.spawn().unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    contains(&lines.next().unwrap().unwrap(), &["first"]);
+    let node = open().await;
+    node.default_bucket().put("k", "second").await.unwrap();
+    node.close(None).await.unwrap();
+    assert!(lines.any(|line| line.unwrap().contains("second")));
+    watch.kill().unwrap();
+    watch.wait().unwrap();
 }
 
 #[test]

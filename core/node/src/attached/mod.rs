@@ -6,7 +6,8 @@ mod presence;
 mod succession;
 mod visit;
 
-pub use visit::visit;
+pub use visit::Visitor;
+pub(crate) use visit::{dismiss_visitor, engine_after_visitors};
 
 use std::ops::Deref;
 use std::path::Path;

@@ -316,13 +316,6 @@ impl Incarnations {
         leaves: LeaveUntil,
     ) -> Result<()> {
         if !self.host.settings.ephemeral {
-            // Many tools cannot copy a socket. After the close, it may be that of the next process.
-            let socket = self.socket.lock().take();
-            if let Some(socket) = socket
-                && !self.host.env.stopped()
-            {
-                let _harmless = std::fs::remove_file(socket);
-            }
             return self.current().shut_down(timeout, None).await;
         }
         self.mark_closed();

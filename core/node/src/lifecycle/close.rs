@@ -138,6 +138,7 @@ impl Shutdown {
                 .deadline(deadline.remaining().max(timeout / 4));
             archived = Box::pin(core.archive_at_close(limit)).await;
         }
+        self.remove_socket();
         self.context.env.stop();
         for engine in engines(&self.context.serving) {
             engine.close();
@@ -147,6 +148,17 @@ impl Shutdown {
             return archived;
         }
         self.context.engine.close().and(archived)
+    }
+
+    /// Many tools cannot copy a socket. If this node was killed, the socket may be that of the next process.
+    fn remove_socket(&self) {
+        let NodeContext { env, settings, .. } = &self.context;
+        if let Some(Ok(socket)) = settings.path.as_deref().map(crate::attached::socket_in)
+            && !settings.ephemeral
+            && !env.stopped()
+        {
+            let _harmless = std::fs::remove_file(socket);
+        }
     }
 
     /// Ends all requests of a member that yields its place. Its replicas then change no more.

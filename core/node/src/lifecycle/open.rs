@@ -1,5 +1,6 @@
 //! Starts a node in this order: settings, engine, identity, clock, topology, copies, network, tasks.
 
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::identity::Identity;
 use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::archive::ArchiveStatus;
-use crate::attached::socket_in;
+use crate::attached::{dismiss_visitor, engine_after_visitors, socket_in};
 use crate::ephemeral::{Arrival, Departures};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::life::{self, Incarnation, Incarnations, marks};
@@ -44,7 +45,23 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     settings.validate()?;
     let settings = settings.sized_for_machine();
-    open_on(engine(&settings, &env)?, settings, env).await
+    let engine = engine_after_visitors(&settings, &env).await?;
+    let Some(directory) = settings.path.clone() else {
+        return open_on(engine, settings, env).await;
+    };
+    hide_from_tools(&directory);
+    let node = open_on(engine, settings, env).await?;
+    // The mark of an earlier visitor would delay the next process that attaches.
+    dismiss_visitor(&directory);
+    Ok(node)
+}
+
+/// Lets Git ignore a data directory, and with it the tools that scan a project. Tailwind fails at the socket.
+fn hide_from_tools(directory: &Path) {
+    let path = directory.join(".gitignore");
+    if !path.exists() && std::fs::write(&path, "*\n").is_ok() {
+        ringkeep_platform::files::inherit_owner(&path);
+    }
 }
 
 pub(crate) async fn open_on(engine: Arc<dyn Engine>, settings: Settings, env: Env) -> Result<Node> {

@@ -130,9 +130,10 @@ async fn another_takes_over_and_requests_wait_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_is_not_shared_stays_locked() {
+async fn a_directory_whose_node_does_not_answer_stays_locked() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::open(settings(directory.path()), env()).await.unwrap();
+    std::fs::remove_file(directory.path().join("attach.sock")).unwrap();
     let impatient = Settings {
         timeout_ms: 50,
         ..settings(directory.path())

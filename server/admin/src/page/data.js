@@ -23,10 +23,11 @@ function pagedTable({ id, path, cursor, empty, rowOf }) {
   let latest
   async function load(question, after) {
     more.hidden = true
+    if (!after) rows.replaceChildren()
+    note.textContent = 'Loading…'
     const asked = (latest = ask(`${path}?${query({ ...question, ...(after && { [cursor]: after }) })}`))
     const page = await asked.catch((error) => ({ rows: [], next: after, fault: error.message }))
     if (asked !== latest) return
-    if (!after) rows.replaceChildren()
     rows.append(...page.rows.map((each) => rowOf(each, question)))
     rows.parentElement.hidden = rows.children.length === 0
     note.textContent = page.fault ?? (rows.children.length === 0 ? empty : '')
@@ -65,7 +66,8 @@ function deadRow({ id, value, attempts, error }, queue) {
     find('dead-note').textContent = ''
     return queues()
   }
-  const retry = () => ask('/api/v1/retry', body).then(done, (refusal) => (find('dead-note').textContent = refusal.message))
+  // The second click of a double click would hit the next job.
+  const retry = ({ detail: clicks }) => clicks < 2 && ask('/api/v1/retry', body).then(done, (refusal) => (find('dead-note').textContent = refusal.message))
   const discard = () =>
     confirm({ title: 'Discard this job?', consequence: `Job ${id} is deleted, and never runs.`, act: 'Discard', path: '/api/v1/discard', body, done })
   const made = element(
@@ -83,7 +85,6 @@ const loadDead = pagedTable({ id: 'dead', path: '/api/v1/dead', cursor: 'after_i
 
 async function showDead({ bucket, name, name_hex: digits }) {
   find('dead-queue').textContent = name
-  find('dead-rows').replaceChildren()
   find('dead').hidden = false
   await loadDead({ bucket, key_hex: digits })
   find('dead').scrollIntoView({ block: 'nearest' })

@@ -84,7 +84,7 @@ async function ask(path, body) {
   const token = sessionStorage.getItem('token')
   const headers = { 'content-type': 'application/json', ...(token && { authorization: `Bearer ${token}` }) }
   const posted = { method: 'POST', headers, body: JSON.stringify(body) }
-  const answer = await fetch(path, body === undefined ? { headers } : posted)
+  const answer = await fetch(path, body === undefined ? { headers, signal: AbortSignal.timeout(10_000) } : posted)
   const said = await answer.json()
   if (answer.status !== 401) known = token
   // The node requires a token, or rejected the one that was sent.

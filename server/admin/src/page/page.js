@@ -191,6 +191,7 @@ async function queues() {
   const list = await ask('/api/v1/queues').catch(() => undefined)
   if (!list) return
   find('queues').hidden = list.length === 0
+  find('queues-note').hidden = list.length < 50
   const rows = find('queue-rows')
   const focused = [...rows.children].findIndex((each) => each.contains(document.activeElement))
   rows.replaceChildren(...list.map(line))
@@ -242,7 +243,7 @@ async function every(pause, act) {
     if (!document.hidden) {
       try {
         await act()
-        document.body.classList.remove('silent')
+        if (act === look) document.body.classList.remove('silent')
       } catch (error) {
         document.body.classList.add('silent')
         find('seen-by').textContent = `the node does not answer: ${error.message}`

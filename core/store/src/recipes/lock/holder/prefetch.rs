@@ -33,6 +33,14 @@ pub(super) enum Prefetch {
 }
 
 impl Locks {
+    /// Whether the job of a worker's loop runs.
+    pub(crate) fn has_worker(&self) -> bool {
+        self.all().iter().any(|holder| {
+            let progress = holder.progress.lock();
+            progress.is_running && progress.prefetch == Prefetch::Wanted
+        })
+    }
+
     /// Gives back the prefetched jobs of the queues with this name.
     pub(crate) fn drop_prefetched(&self, name: &[u8]) {
         while self.take_prefetched(|holder| holder.key == name).is_some() {}
