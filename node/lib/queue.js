@@ -1,12 +1,13 @@
 'use strict'
 // Queues of jobs in strong buckets, and the claims of their workers.
 
+const { AsyncResource } = require('node:async_hooks')
 const { inspect } = require('node:util')
 const { checkBytes, checkFunction, decodedForError, finished, owned, typeName } = require('./codec.js')
 const { afterRetry, invalid } = require('./errors.js')
 const { loop, native, now, run, signalOf } = require('./operations.js')
 const options = require('./options.js')
-const { prepare } = require('./replica.js')
+const { listen } = require('./replica.js')
 const { asyncDispose, traceparentOf } = require('./strong.js')
 
 const CONCURRENCY = 8
@@ -82,7 +83,7 @@ class Queue {
     if (!Number.isSafeInteger(concurrency) || concurrency < 1) throw invalid('concurrency must be an integer of at least 1')
     checkFunction('onError must be a function', onError)
     const signal = signalOf(o)
-    prepare()
+    listen()
     const lanes = new Lanes()
     try {
       for (;;) {
@@ -102,7 +103,8 @@ class Queue {
   async #drain(first, handler, { lease, signal, onError }) {
     for (let job = first; job !== undefined; ) {
       try {
-        await handle(job, handler)
+        // No job sees what another has put into an AsyncLocalStorage.
+        await new AsyncResource('RingkeepJob').runInAsyncScope(handle, undefined, job, handler)
         if (!nativeOf(job).hasEnded) await job.done()
       } catch (error) {
         await (async () => onError(error, job))().catch((own) => logFailure(own, job))
@@ -115,7 +117,7 @@ class Queue {
 
   async *jobs(o = {}) {
     options.checkNames(o, ['lease', 'wait', 'signal'])
-    prepare()
+    listen()
     for (let job; (job = await this.#next(o)); ) {
       let goesOn = false
       try {
@@ -216,7 +218,7 @@ async function failUnlessEnded(job, error) {
 }
 
 function logFailure(error, { id, attempts }) {
-  console.error(`ringkeep: job ${id} has failed in attempt ${attempts}:`, error)
+  console.error(`ringkeep: job ${id} has an error in attempt ${attempts}:`, error)
 }
 
 /** The text that a failed job keeps, with its first causes. Anything can be thrown. */

@@ -12,13 +12,20 @@ const { native } = require('./operations.js')
 const SIGNALS = ['SIGTERM', 'SIGINT']
 /** The time between two looks at the running jobs, and after the last one for the process to end by itself. */
 const JOB_INTERVAL = 10
-const RETURN_TIME = 500
+const RETURN_TIME = 2000
 /** The open nodes that are ephemeral or have an archive. */
 const replicas = new Set()
 let isPrepared = false
+let savesData = false
 
-/** Called before such a node opens, or a worker starts. Worker threads get no signals, so the addon closes their nodes. */
+/** Called before such a node opens. */
 function prepare() {
+  savesData = true
+  listen()
+}
+
+/** Also called before a worker starts. Other threads get no signals, so the addon acts for them. */
+function listen() {
   if (isPrepared) return
   isPrepared = true
   if (!isMainThread) return native.closeAtSigterm()
@@ -34,18 +41,20 @@ function handOver() {
 }
 
 async function terminate(signal) {
+  // The application may go on after Ctrl-C.
+  if (signal === 'SIGINT' && !savesData && hasOwnHandler(signal)) return
   native.beginTermination()
   // A handler of the application may only close its server, and expect the process to end.
   for (const node of replicas) node.unref()
   if (native.wereWorkersStopped()) delayExit(awaitJobs)
   if (hasOwnHandler(signal)) return
   await Promise.all([stopWorkers(signal), awaitJobs()])
+  if (native.wereWorkersStopped()) await sleep(RETURN_TIME, undefined, { ref: false })
   process.exit(128 + constants.signals[signal])
 }
 
 async function awaitJobs() {
   while (native.areWorkersFinishing()) await sleep(JOB_INTERVAL)
-  if (native.wereWorkersStopped()) await sleep(RETURN_TIME, undefined, { ref: false })
 }
 
 // Marks the listeners of all copies of this package.
@@ -76,6 +85,8 @@ function stopWorkers(signal) {
 // The primary of a cluster usually loads this package, but opens no store.
 const isEphemeral = () => ['1', 'true', 'yes'].includes(String(process.env.RINGKEEP_EPHEMERAL).toLowerCase())
 const hasArchive = !['', 'none'].includes(process.env.RINGKEEP_ARCHIVE ?? '')
-if (isEphemeral() || hasArchive || process.env.RINGKEEP_CONFIG) require('node:cluster').once('fork', prepare)
+if (isEphemeral() || hasArchive || process.env.RINGKEEP_CONFIG || process.env.RINGKEEP_CONNECT) {
+  require('node:cluster').once('fork', prepare)
+}
 
-module.exports = { isEphemeral, prepare, replicas }
+module.exports = { isEphemeral, listen, prepare, replicas }

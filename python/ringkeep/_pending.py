@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._ringkeep import Pending
 
@@ -50,6 +50,11 @@ class Opening(Coroutine[Any, Any, S]):
         self._open = open
         self._coroutine: Coroutine[Any, Any, S] | None = None
         self._opened: S | None = None
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            raise AttributeError(f"{name} needs an open object: await this one first, or use it in `async with`")
 
     def _begun(self) -> Coroutine[Any, Any, S]:
         if self._coroutine is None:

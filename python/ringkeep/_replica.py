@@ -28,7 +28,7 @@ _TERMINATED = 128 + signal.SIGTERM
 #: The seconds after SIGTERM in which the application may unwind. The handover needs the rest of the grace period.
 _UNWIND_TIME = 3.0
 #: The seconds after its last job in which a process may end by itself.
-_RETURN_TIME = 0.5
+_RETURN_TIME = 2.0
 #: The seconds between two looks at the running jobs.
 _JOB_INTERVAL = 0.01
 #: The seconds between two looks at a web server.

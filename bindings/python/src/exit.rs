@@ -18,6 +18,9 @@ const THREAD_WAIT_MS: u32 = 1_000;
 /// Python gets this time after SIGTERM to begin the close. Its own timer fires after three seconds.
 const SIGTERM_PATIENCE: Duration = Duration::from_millis(3_750);
 
+/// After its last job, Python first gives the process this time to end by itself.
+const RETURN_TIME: Duration = Duration::from_secs(2);
+
 static EXITING: AtomicBool = AtomicBool::new(false);
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -110,7 +113,7 @@ pub(crate) fn watch_sigterm() -> PyResult<()> {
         std::thread::park_timeout(SIGTERM_PATIENCE);
         if workers::were_stopped() {
             workers::wait();
-            std::thread::park_timeout(SIGTERM_PATIENCE);
+            std::thread::park_timeout(RETURN_TIME + SIGTERM_PATIENCE);
         }
         if check().is_ok() {
             ringkeep_surface::exit::terminate();

@@ -208,14 +208,25 @@ pub(crate) fn forget(scope: &Arc<Scope>) {
 /// succeeded. The calling thread polls nothing: in `atexit`, its thread-local values are gone.
 #[must_use]
 pub fn close_saving() -> bool {
-    let Some(nodes) = NODES.get() else {
-        return true;
-    };
     let (closing, closed) = channel::<()>();
+    // Their jobs then return without an attempt.
+    for store in workers::unfinished() {
+        if !store.driver().settings().saves_at_close() {
+            let close = store.close_now(DRAIN_TIME);
+            let closing = closing.clone();
+            store.env().handle().spawn(async move {
+                let _at_worst_an_attempt = close.await;
+                drop(closing);
+            });
+        }
+    }
     let unsaved = Arc::new(AtomicUsize::new(0));
     let mut longest = Duration::ZERO;
     // They stay in the list, so that a second caller waits for them, too.
-    let nodes = nodes.lock().clone();
+    let nodes = NODES
+        .get()
+        .map(|nodes| nodes.lock().clone())
+        .unwrap_or_default();
     for node in nodes {
         if node.is_starting && !is_terminating() {
             continue;

@@ -207,10 +207,7 @@ impl BucketHandle {
         wait: Option<Duration>,
     ) -> impl Future<Output = Result<Reply>> + use<> {
         let inner = Arc::clone(&self.0.inner);
-        let working = self
-            .0
-            .object()
-            .and_then(|bucket| Working::begin(bucket.env()));
+        let working = inner.store().and_then(Working::begin);
         async move {
             let working = working?;
             let claimed = tokio::select! {

@@ -1,15 +1,16 @@
 //! Counts the jobs that the worker loops of this process wait for or run. At SIGTERM, the loops end, and the process
 //! waits for those jobs. A forked child has its own count.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ringkeep_base::Result;
-use ringkeep_base::env::{Deadline, Env};
+use ringkeep_base::env::Deadline;
 use ringkeep_base::latch::Latch;
 use ringkeep_base::sync::Mutex;
 use ringkeep_host::Generations;
+use ringkeep_store::Store;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -17,10 +18,9 @@ static WORKERS: Generations<Arc<Workers>> = Generations::new();
 
 #[derive(Default, Debug)]
 struct Workers {
-    jobs: AtomicUsize,
+    /// The store of each job, by a number.
+    jobs: Mutex<BTreeMap<u64, Store>>,
     stopping: Latch,
-    /// The clock of the first store that had a worker.
-    env: std::sync::OnceLock<Env>,
     /// When the time of the jobs is over. `None` unless the stop has found any.
     deadline: Mutex<Option<Deadline>>,
 }
@@ -33,25 +33,30 @@ fn workers() -> Result<Arc<Workers>> {
 
 /// Counts one job, from the wait for it until its end.
 #[derive(Debug)]
-pub(crate) struct Working(Arc<Workers>);
+pub(crate) struct Working {
+    workers: Arc<Workers>,
+    number: u64,
+}
 
 impl Working {
-    pub(crate) fn begin(env: &Env) -> Result<Self> {
+    pub(crate) fn begin(store: &Store) -> Result<Self> {
         let workers = workers()?;
-        workers.env.get_or_init(|| env.clone());
-        workers.jobs.fetch_add(1, Ordering::SeqCst);
-        Ok(Self(workers))
+        let mut jobs = workers.jobs.lock();
+        let number = jobs.last_key_value().map_or(0, |(last, _)| last + 1);
+        jobs.insert(number, store.clone());
+        drop(jobs);
+        Ok(Self { workers, number })
     }
 
     /// Set once the worker must claim no more.
     pub(crate) fn stopping(&self) -> &Latch {
-        &self.0.stopping
+        &self.workers.stopping
     }
 }
 
 impl Drop for Working {
     fn drop(&mut self) {
-        self.0.jobs.fetch_sub(1, Ordering::SeqCst);
+        let _dropped_without_the_lock = self.workers.jobs.lock().remove(&self.number);
     }
 }
 
@@ -59,12 +64,19 @@ impl Drop for Working {
 pub(crate) fn stop(time: Duration) {
     let Ok(workers) = workers() else { return };
     let mut deadline = workers.deadline.lock();
-    let count = || workers.jobs.load(Ordering::SeqCst);
-    let before = count();
-    workers.stopping.set();
-    if deadline.is_none() && before + count() > 0 {
-        *deadline = workers.env.get().map(|env| env.deadline(time));
+    let jobs = workers.jobs.lock();
+    if let Some(store) = jobs.values().next() {
+        deadline.get_or_insert_with(|| store.env().deadline(time));
     }
+    workers.stopping.set();
+}
+
+/// The stores of the jobs that stopped workers still run.
+pub(crate) fn unfinished() -> Vec<Store> {
+    let stopped = WORKERS.get().filter(|workers| workers.stopping.is_set());
+    stopped
+        .map(|workers| workers.jobs.lock().values().cloned().collect())
+        .unwrap_or_default()
 }
 
 /// When the time of the jobs is over, if the termination of this process has stopped a worker.
@@ -86,7 +98,7 @@ pub fn are_finishing() -> bool {
             .deadline
             .lock()
             .is_some_and(|deadline| !deadline.passed());
-        has_time && workers.jobs.load(Ordering::SeqCst) > 0
+        has_time && !workers.jobs.lock().is_empty()
     })
 }
 

@@ -84,9 +84,15 @@ async fn obstacle(
         None => client.insert(super::connect(options).await?),
     };
     let status = client.status().await?;
+    if options.path.is_some() && status.members.len() > 1 {
+        return Err(Error::invalid(
+            "wait must ask each member, and a directory leads to only one: use --connect",
+        ));
+    }
     let members = status
         .members
         .iter()
+        .filter(|_| options.path.is_none())
         .filter(|member| member.state != "down" && !member.address.is_empty());
     let reports =
         match try_join_all(members.map(|member| client.member_status(&member.id, ANSWER_TIMEOUT)))

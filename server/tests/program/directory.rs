@@ -45,6 +45,7 @@ async fn commands_reach_an_open_and_a_closed_directory() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(settings, env).await.unwrap();
     add_dead_jobs(&node).await;
+    run(path, "wait", 0);
     assert_eq!(run(path, "incr visits", 0), "1\n");
     let table = run(path, "queues dead mail", 0);
     contains(&table, &["<b>no server</b>", r"\u{1b}[2J"]);
@@ -109,7 +110,7 @@ fn no_command_runs_a_stopped_member() {
     let first = Serving::start(&["--create"]);
     let mut second = Serving::start(&["--seeds", &first.address, "--path", path.to_str().unwrap()]);
     first.until_healthy(2);
-    run(path, "wait", 0);
+    contains(&run(path, "wait", 2), &["--connect"]);
     run(path, "put k v", 0);
     assert_eq!(second.terminate(), Some(0));
     contains(&run(path, "get k", 2), &["start the member"]);

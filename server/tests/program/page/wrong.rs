@@ -97,7 +97,7 @@ async fn invalid_requests_get_a_clear_answer_and_do_not_stop_the_node() {
             "{answer:?}"
         );
     }
-    let large = format!("{{\"id\": \"{}\"}}", "x".repeat(5_000));
+    let large = format!("{{\"id\": \"{}\"}}", "x".repeat(10_000));
     assert_eq!(served.post("/api/v1/leave", &large).await.status, 413);
     assert_eq!(served.get("/health").await.body, "alive\n");
 }
