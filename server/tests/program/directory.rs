@@ -1,5 +1,6 @@
 //! Tests commands that reach a data directory with `--path`, and those for dead jobs.
 
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Command;
 
@@ -44,6 +45,7 @@ async fn commands_reach_an_open_and_a_closed_directory() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(settings, env).await.unwrap();
     add_dead_jobs(&node).await;
+    run(path, "wait", 0);
     assert_eq!(run(path, "incr visits", 0), "1\n");
     let table = run(path, "queues dead mail", 0);
     contains(&table, &["<b>no server</b>", r"\u{1b}[2J"]);
@@ -67,6 +69,40 @@ async fn commands_reach_an_open_and_a_closed_directory() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_gives_way_to_an_application_and_goes_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = async || {
+        let settings = Settings {
+            path: Some(folder.path().to_owned()),
+            timeout_ms: 60_000,
+            ..Settings::default()
+        };
+        Node::open(
+            settings,
+            Env::system(tokio::runtime::Handle::current()).unwrap(),
+        )
+        .await
+        .unwrap()
+    };
+    open().await.close(None).await.unwrap();
+    run(folder.path(), "put k first", 0);
+    let mut command = Command::new(PROGRAM);
+    command
+        .args(["watch", "--path"])
+        .arg(folder.path())
+        .stdout(std::process::Stdio::piped());
+    let mut watch = command.spawn().unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    contains(&lines.next().unwrap().unwrap(), &["first"]);
+    let node = open().await;
+    node.default_bucket().put("k", "second").await.unwrap();
+    node.close(None).await.unwrap();
+    assert!(lines.any(|line| line.unwrap().contains("second")));
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+}
+
 #[test]
 fn no_command_runs_a_stopped_member() {
     let folder = tempfile::tempdir().unwrap();
@@ -74,7 +110,7 @@ fn no_command_runs_a_stopped_member() {
     let first = Serving::start(&["--create"]);
     let mut second = Serving::start(&["--seeds", &first.address, "--path", path.to_str().unwrap()]);
     first.until_healthy(2);
-    run(path, "wait", 0);
+    contains(&run(path, "wait", 2), &["--connect"]);
     run(path, "put k v", 0);
     assert_eq!(second.terminate(), Some(0));
     contains(&run(path, "get k", 2), &["start the member"]);
