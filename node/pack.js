@@ -53,4 +53,4 @@ for (const platform of built) {
   pack(to, manifest, [addon])
 }
 const optionalDependencies = Object.fromEntries(built.map((platform) => [`ringkeep-${platform}`, version]))
-pack(to, { ...main, optionalDependencies }, main.files)
+pack(to, { ...main, optionalDependencies }, main.files.filter((file) => file !== '*.node'))

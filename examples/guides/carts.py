@@ -2,22 +2,25 @@
 
 import sys
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 import ringkeep
 from ringkeep.errors import Error
 
+Cart = dict[str, list[float]]
 
-def merged(siblings):
+
+def merged(siblings: Sequence[Cart]) -> Cart:
     """Merges carts. A cart has the time and the amount of the last change of each product. The latest one counts."""
-    cart = {}
+    cart: Cart = {}
     for sibling in siblings:
         for product, change in sibling.items():
             cart[product] = max(change, cart.get(product, change))
     return cart
 
 
-def set_amount(carts, user, product, amount):
+def set_amount(carts: ringkeep.Bucket[Cart], user: str, product: str, amount: int) -> Cart | None:
     """Changes one product. Doing this twice is the same as doing it once, so it can always be repeated."""
     change = {product: [time.time(), amount]}
     while True:
@@ -28,7 +31,7 @@ def set_amount(carts, user, product, amount):
                 raise
 
 
-def shop(carts, device):
+def shop(carts: ringkeep.Bucket[Cart], device: str) -> None:
     """Puts ten products into Ada's cart, and takes one of them out again."""
     for number in range(10):
         set_amount(carts, "ada", f"{device} product {number}", 1)

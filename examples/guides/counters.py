@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import ringkeep
 
 
-def order(db):
+def order(db: ringkeep.Store) -> int:
     number = db.incr("orders")
     time.sleep(0.15)  # handle the order here
     return number

@@ -6,7 +6,7 @@ import time
 import ringkeep
 
 
-def checkout(flags, user):
+def checkout(flags: ringkeep.Mirror[list[str]], user: str) -> str:
     return "new" if user in flags.get("flags:checkout", []) else "old"
 
 

@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import ringkeep
 
 
-def send_next(bucket, lock, name):
+def send_next(bucket: ringkeep.Bucket[bytes], lock: ringkeep.Lock, name: str) -> None:
     """Counts the next newsletter and notes its sender. Fails if a later leader has begun."""
 
-    def steps(t):
+    def steps(t: ringkeep.Transaction[bytes]) -> None:
         if int(t.get("{news}:fence") or 0) > lock.fence:
             raise RuntimeError(f"{name} is no longer the leader")
         number = int(t.get("{news}:sent") or 0) + 1
@@ -21,7 +21,7 @@ def send_next(bucket, lock, name):
     bucket.transaction(steps)
 
 
-def run(bucket, name):
+def run(bucket: ringkeep.Bucket[bytes], name: str) -> None:
     """Waits until it is the leader, then works. A real service does this in a loop."""
     with bucket.lock("{news}:leader", ttl=10, wait=60) as lock:
         for _ in range(3):

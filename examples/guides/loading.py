@@ -1,11 +1,12 @@
 """Loads a file of any size."""
 
 import sys
+from collections.abc import Iterator
 
 import ringkeep
 
 
-def products():
+def products() -> Iterator[tuple[str, str]]:
     """Reads one line after the other, so the file may be larger than the memory."""
     with open("products.csv") as lines:
         for line in lines:

@@ -10,7 +10,7 @@ archive = sqlite3.connect("archive.db")
 archive.execute("CREATE TABLE IF NOT EXISTS reports (name TEXT PRIMARY KEY, fence INTEGER, text TEXT)")
 
 
-def save(text, fence):
+def save(text: str, fence: int) -> bool:
     """Stores the report, unless a later holder of the lock has stored one. Returns whether it did."""
     with archive:
         stored = archive.execute(
@@ -21,7 +21,7 @@ def save(text, fence):
     return stored.rowcount == 1
 
 
-def write_report(lock, author):
+def write_report(lock: ringkeep.Lock, author: str) -> str:
     """Does the work that the lock protects."""
     lines = [f"Report by {author}"]
     for region in ["north", "south"]:

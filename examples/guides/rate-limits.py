@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import ringkeep
 
 
-def handle(user):
+def handle(user: str) -> tuple[int, dict[str, int]]:
     """Returns the status and the headers of a response."""
     limit = db.rate_limit(f"user:{user}", limit=100, per=24 * 3600)
     if not limit.allowed:

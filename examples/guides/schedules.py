@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import ringkeep
 
 PERIOD = 1  # seconds; 60 for each minute
-cleaned = []
+cleaned: list[int] = []
 
 
-def schedule(t):
+def schedule(t: ringkeep.Transaction[int]) -> None:
     """Adds the job of this period, unless another replica was faster."""
     period = int(time.time() // PERIOD)
     if t.get("{cleanup}last", 0) < period:
@@ -18,7 +18,7 @@ def schedule(t):
         t.push("{cleanup}", period)
 
 
-def replica(data):
+def replica(data: ringkeep.Bucket[int]) -> None:
     while len(cleaned) < 4:  # a real replica runs for ever
         data.transaction(schedule)
         if job := data.queue("{cleanup}").claim(wait=PERIOD - time.time() % PERIOD):

@@ -51,7 +51,7 @@ function usesMusl() {
 
 function load() {
   const platform = platformName()
-  const built = path.join(__dirname, '..', fileName())
+  const built = path.join(__dirname, '..', `ringkeep.${platform}.node`)
   try {
     if (fs.existsSync(built)) return require(built)
     // Tools that trace files, such as the build of Next.js, find only names that are written out.
@@ -82,7 +82,7 @@ function explain({ code, message }, platform) {
   return (
     `the package ringkeep-${platform} is missing. Run \`npm install\` on this machine, without \`--omit=optional\`. If a bundler ` +
     'such as esbuild, webpack or Vite made this file, mark `ringkeep` as external, so that it stays in node_modules. In a source ' +
-    'tree, run `make build` first.'
+    'tree, run `make build` first. Bundlers cannot leave a linked package out: use `npm install --install-links`.'
   )
 }
 

@@ -1,6 +1,7 @@
 'use strict'
 // Next.js loads the modules of an application while it builds them, but in its server only at their first request.
 
+const fs = require('node:fs')
 const { createRequire } = require('node:module')
 const path = require('node:path')
 const { setTimeout: sleep } = require('node:timers/promises')
@@ -8,6 +9,7 @@ const { inspect } = require('node:util')
 const { invalid } = require('./errors.js')
 
 const RETRY_PAUSE = 1000
+const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
 
 /** Whether `next build` runs. Its store must neither join the cluster, nor leave a directory in the image. */
 function isBuild({ NEXT_PHASE, RINGKEEP_CONNECT }) {
@@ -42,6 +44,12 @@ function preventPrerendering(...classes) {
   }
 }
 
+/** The build is the last moment at which any of our code is sure to run before a deployment. */
+function warnWithoutInstrumentation() {
+  const files = ['.', 'src'].filter((folder) => fs.existsSync(folder)).flatMap((folder) => fs.readdirSync(folder))
+  if (!files.some((file) => file.startsWith('instrumentation.'))) console.warn(`ringkeep: ephemeral replicas of this build would lose their data. ${REMEDY}`)
+}
+
 const isServer = () => process.title.startsWith('next-server')
 
 /** Whether the server still waits for `register` in instrumentation.ts. Older versions only tell whether there is one. */
@@ -71,10 +79,7 @@ let hasStartedEarly = false
 function checkEarlyStart() {
   hasStartedEarly ||= !isServer() || isRegistering()
   if (hasStartedEarly) return
-  throw invalid(
-    'Next.js has passed its probe before it opened this ephemeral store, so a deployment could lose all data. Await ' +
-      'fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
-  )
+  throw invalid(`Next.js has passed its probe before it opened this ephemeral store, so a deployment could lose all data. ${REMEDY}`)
 }
 
 /** At SIGTERM, Next.js exits right after its last request, and has no hook for other work. */
@@ -84,4 +89,4 @@ function delayExit(finish) {
   process.exit = (code) => void finish().then(() => exit(code))
 }
 
-module.exports = { checkEarlyStart, delayExit, isBuild, patiently, preventPrerendering }
+module.exports = { checkEarlyStart, delayExit, isBuild, patiently, preventPrerendering, warnWithoutInstrumentation }

@@ -13,6 +13,8 @@ const { asyncDispose, traceparentOf } = require('./strong.js')
 const CONCURRENCY = 8
 /** The time between two looks at the running jobs. */
 const POLL_INTERVAL = 100
+/** The time after which a worker without a `wait` reports an outage. */
+const REPORT_INTERVAL = 30_000
 
 /** Returns the native part of a claim. */
 let nativeOf
@@ -65,11 +67,19 @@ class Queue {
   }
 
   /** The next job of a worker. `undefined` if there is none after `wait`, and `null` if the worker stops. */
-  #next(o) {
-    return this.#claim(native.bucketNextJob, o).catch((error) => {
-      if (error?.code !== 'RINGKEEP_CLOSED' && !o.signal?.aborted) throw error
-      return null
-    })
+  async #next(o) {
+    const isEndless = o.wait === undefined
+    for (;;) {
+      try {
+        const job = await this.#claim(native.bucketNextJob, isEndless ? { ...o, wait: REPORT_INTERVAL } : o)
+        if (job !== undefined || !isEndless) return job
+      } catch (error) {
+        if (error.code === 'RINGKEEP_CLOSED' || o.signal?.aborted) return null
+        // The cluster of a client may be gone for good.
+        if (!isEndless || !error.retryable || error.message.includes('connect again')) throw error
+        console.error(`ringkeep: a worker gets no jobs, and keeps trying: ${error.message}`)
+      }
+    }
   }
 
   /**

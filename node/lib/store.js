@@ -155,6 +155,7 @@ async function fromEnv(path, o = {}) {
   const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
   if (next.isBuild(variables)) {
     next.preventPrerendering(Bucket, Queue)
+    next.warnWithoutInstrumentation()
     return open()
   }
   if (isEphemeral() && !variables.RINGKEEP_CONNECT) next.checkEarlyStart()

@@ -22,6 +22,17 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+async def await_job(queue: Queue[T], lease: Seconds, wait: Seconds | None) -> Claim[T] | None:
+    """Claims the next job of a loop. Without a `wait`, it outlasts outages."""
+    while wait is None:
+        try:
+            if job := await queue._next(lease, _worker.REPORT_INTERVAL):
+                return job
+        except Error as error:
+            _worker.report_outage(error)
+    return await queue._next(lease, wait)
+
+
 class Worker(Generic[T]):
     """One call of `work`."""
 
@@ -51,7 +62,7 @@ class Worker(Generic[T]):
 
     async def _start_task(self, wait: Seconds | None) -> bool:
         was_busy = bool(self._tasks)
-        if job := await self._queue._next(self._lease, wait):
+        if job := await await_job(self._queue, self._lease, wait):
             task = asyncio.create_task(self._drain(job))
             self._tasks[task] = job
             task.add_done_callback(self._tasks.pop)

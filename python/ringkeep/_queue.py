@@ -83,9 +83,11 @@ class Queue(Generic[T]):
 
     async def jobs(self, *, lease: Seconds = 30, wait: Seconds | None = None) -> AsyncIterator[Claim[T]]:
         """Yields the jobs for a loop of your own, which stops as `work` does. Use each in `async with`, or it is not done."""
+        from ._aio_worker import await_job
+
         _replica.handle_sigterm()
         with suppress(Closed):
-            while job := await self._next(lease, wait):
+            while job := await await_job(self, lease, wait):
                 # A job that nobody has looked at would return at once, and for ever.
                 _ = job.id
                 try:

@@ -30,6 +30,8 @@ T = TypeVar("T")
 
 #: The seconds between two looks at the running jobs.
 POLL_INTERVAL = 0.1
+#: The seconds after which a worker without a `wait` reports an outage.
+REPORT_INTERVAL = 30
 _logger = logging.getLogger("ringkeep.worker")
 
 
@@ -62,6 +64,23 @@ def log_unfinished(id: str, error: BaseException, /) -> None:
     _logger.warning("job %s has succeeded, but may run again: %s", id, error)
 
 
+def report_outage(error: Error, /) -> None:
+    """Logs an error that may pass. Raises any other, also that of a client whose cluster is gone for good."""
+    if not error.retryable or "connect again" in str(error):
+        raise error
+    _logger.warning("a worker gets no jobs, and keeps trying: %s", error)
+
+
+def _await_job(queue: Queue[T], lease: Seconds, wait: Seconds | None) -> Claim[T] | None:
+    while wait is None:
+        try:
+            if job := queue._next(lease, REPORT_INTERVAL):
+                return job
+        except Error as error:
+            report_outage(error)
+    return queue._next(lease, wait)
+
+
 def prepare(handler: Any, concurrency: object, /) -> None:
     """Checks the arguments of `work`, and lets SIGTERM stop it."""
     if not callable(handler):
@@ -75,7 +94,7 @@ def jobs(queue: Queue[T], /, *, lease: Seconds = 30, wait: Seconds | None = None
     """Claims one job after the other."""
     _replica.handle_sigterm()
     with suppress(Closed):
-        while job := queue._next(lease, wait):
+        while job := _await_job(queue, lease, wait):
             # A job that nobody has looked at would return at once, and for ever.
             _ = job.id
             try:
@@ -129,12 +148,16 @@ class _Worker(Generic[T]):
     def _start_thread(self, wait: Seconds | None) -> bool:
         """Waits for a job. Returns False if the worker is idle. A running job may still push others, or return."""
         was_busy = bool(self._threads)
-        job = self._queue._next(self._lease, wait)
+        job = _await_job(self._queue, self._lease, wait)
         with self._ended:
             if job:
                 thread = threading.Thread(target=self._drain, args=[job], name="ringkeep-worker", daemon=True)
-                thread.start()
-                self._threads[thread] = job
+                try:
+                    thread.start()
+                finally:
+                    # Ctrl-C may interrupt the wait for its start.
+                    if thread in threading.enumerate():
+                        self._threads[thread] = job
             elif self._threads:
                 self._ended.wait(POLL_INTERVAL)
         return was_busy or job is not None

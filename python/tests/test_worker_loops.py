@@ -221,3 +221,12 @@ def test_work_returns_after_close_although_its_handler_hangs(node: ringkeep.Node
     returned = threading.Event()
     node.queue("mail").work(lambda job: (node.close(2), returned.wait()))
     returned.set()
+
+
+def test_a_worker_raises_if_another_cluster_has_taken_the_address_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringkeep._worker.REPORT_INTERVAL", 1)
+    address = f"127.0.0.1:{free_port()}"
+    with ringkeep.open(listen=address, create=True):
+        db = ringkeep.connect(f"ringkeep://{address}")
+    with db, ringkeep.open(listen=address, create=True), pytest.raises(ringkeep.errors.Error, match="connect again"):
+        db.queue("mail").work(print)

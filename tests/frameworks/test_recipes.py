@@ -198,6 +198,7 @@ def test_the_python_recipes_run_and_are_strictly_typed(site: Site) -> None:
     run(site.folder, sys.executable, "-m", "pytest", "test_visits.py")
     claims = 'from typing import assert_type\nassert_type(users.mirror()["k"], User)\nassert_type(next(users.watch()).value, User | None)\n'
     (site.folder / "users.py").write_text(FILES["users.py"] + claims)
+    names += [Path(shutil.copy(example, site.folder)).name for example in (TOP / "examples/guides").glob("*.py")]
     (site.folder / "pyrightconfig.json").write_text('{"typeCheckingMode": "strict"}')
     run(site.folder, sys.executable, "-m", "mypy", "--strict", *names)
     run(site.folder, "node_modules/.bin/pyright", "--pythonpath", sys.executable, *names)
