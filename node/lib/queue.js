@@ -2,6 +2,7 @@
 // Queues of jobs in strong buckets, and the claims of their workers.
 
 const { AsyncResource } = require('node:async_hooks')
+const { setTimeout: sleep } = require('node:timers/promises')
 const { inspect } = require('node:util')
 const { checkBytes, checkFunction, decodedForError, finished, owned, typeName } = require('./codec.js')
 const { afterRetry, invalid } = require('./errors.js')
@@ -15,6 +16,10 @@ const CONCURRENCY = 8
 const POLL_INTERVAL = 100
 /** The time after which a worker without a `wait` reports an outage. */
 const REPORT_INTERVAL = 30_000
+/** The time between such a report and the next claim. */
+const RETRY_PAUSE = 1000
+/** All other errors may pass, such as that of a full disk. */
+const LASTING = ['RINGKEEP_INVALID_ARGUMENT', 'RINGKEEP_NO_SUCH_BUCKET']
 
 /** Returns the native part of a claim. */
 let nativeOf
@@ -76,8 +81,9 @@ class Queue {
       } catch (error) {
         if (error.code === 'RINGKEEP_CLOSED' || o.signal?.aborted) return null
         // The cluster of a client may be gone for good.
-        if (!isEndless || !error.retryable || error.message.includes('connect again')) throw error
+        if (!isEndless || LASTING.includes(error.code) || error.message.includes('connect again')) throw error
         console.error(`ringkeep: a worker gets no jobs, and keeps trying: ${error.message}`)
+        await sleep(RETRY_PAUSE)
       }
     }
   }

@@ -30,6 +30,7 @@ async def await_job(queue: Queue[T], lease: Seconds, wait: Seconds | None) -> Cl
                 return job
         except Error as error:
             _worker.report_outage(error)
+            await asyncio.sleep(_worker.RETRY_PAUSE)
     return await queue._next(lease, wait)
 
 

@@ -12,6 +12,7 @@ import logging
 import signal
 import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
@@ -21,7 +22,7 @@ from . import _replica
 from ._callbacks import finished
 from ._ringkeep import Claim, Queue
 from ._types import Seconds
-from .errors import Closed, Error, InvalidArgument
+from .errors import Closed, Error, Forked, InvalidArgument, NoSuchBucket
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -32,6 +33,8 @@ T = TypeVar("T")
 POLL_INTERVAL = 0.1
 #: The seconds after which a worker without a `wait` reports an outage.
 REPORT_INTERVAL = 30
+#: The seconds between such a report and the next claim.
+RETRY_PAUSE = 1
 _logger = logging.getLogger("ringkeep.worker")
 
 
@@ -65,8 +68,8 @@ def log_unfinished(id: str, error: BaseException, /) -> None:
 
 
 def report_outage(error: Error, /) -> None:
-    """Logs an error that may pass. Raises any other, also that of a client whose cluster is gone for good."""
-    if not error.retryable or "connect again" in str(error):
+    """Logs an error that may pass, such as a full disk. Raises any other, as that of a client whose cluster is gone."""
+    if isinstance(error, (Closed, Forked, InvalidArgument, NoSuchBucket)) or "connect again" in str(error):
         raise error
     _logger.warning("a worker gets no jobs, and keeps trying: %s", error)
 
@@ -78,6 +81,7 @@ def _await_job(queue: Queue[T], lease: Seconds, wait: Seconds | None) -> Claim[T
                 return job
         except Error as error:
             report_outage(error)
+            time.sleep(RETRY_PAUSE)
     return queue._next(lease, wait)
 
 

@@ -61,9 +61,9 @@ keysForm.addEventListener('submit', (event) => {
 
 function deadRow({ id, value, attempts, error }, queue) {
   const body = { ...queue, id }
-  const done = () => {
+  const done = ({ was_dead: wasDead }) => {
     made.remove()
-    find('dead-note').textContent = ''
+    find('dead-note').textContent = wasDead ? '' : `Nothing was changed: somebody else has retried or discarded job ${id}.`
     return queues()
   }
   // The second click of a double click would hit the next job.

@@ -216,9 +216,9 @@ function confirm({ title, consequence, act, proof, path, body, done = look }) {
     event.preventDefault()
     button.disabled = true
     try {
-      await ask(path, body)
+      const answer = await ask(path, body)
       dialog.close()
-      await done()
+      await done(answer)
     } catch (error) {
       find('refusal').textContent = error.message
       check()
