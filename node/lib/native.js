@@ -82,7 +82,7 @@ function explain({ code, message }, platform) {
   return (
     `the package ringkeep-${platform} is missing. Run \`npm install\` on this machine, without \`--omit=optional\`. If a bundler ` +
     'such as esbuild, webpack or Vite made this file, mark `ringkeep` as external, so that it stays in node_modules. In a source ' +
-    'tree, run `make build` first. Bundlers cannot leave a linked package out: use `npm install --install-links`.'
+    'tree, run `make build` first. Bundlers cannot leave a linked package out: put `install-links=true` into .npmrc.'
   )
 }
 
