@@ -9,6 +9,7 @@ const { inspect } = require('node:util')
 const { invalid } = require('./errors.js')
 
 const RETRY_PAUSE = 1000
+const LASTING = ['RINGKEEP_INVALID_ARGUMENT', 'RINGKEEP_CLOSED', 'RINGKEEP_CANCELED']
 const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
 
 /** Whether `next build` runs. Its store must neither join the cluster, nor leave a directory in the image. */
@@ -60,13 +61,13 @@ function isRegistering() {
   return loaded(path.join('server', 'instrumentation.js')) !== undefined
 }
 
-/** Next.js keeps the error of a module for good. So its server waits for a cluster that is away. */
+/** Next.js keeps the error of a module for good. So its server waits until the store opens. */
 async function patiently(open) {
   for (;;) {
     try {
       return await open()
     } catch (error) {
-      if (!isServer() || !error.retryable) throw error
+      if (!isServer() || LASTING.includes(error.code)) throw error
       console.error(`ringkeep: ${error.message}`)
       await sleep(RETRY_PAUSE)
     }

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from . import _worker
 from ._callbacks import finished
@@ -101,7 +101,9 @@ class Worker(Generic[T]):
                 result: object = self._handler(job)
             else:
                 result = await _call_in_thread(self._handler, job)
-            finished(await result if inspect.isawaitable(result) else result)
+            while inspect.isawaitable(result) or isinstance(result, Future):
+                result = await (asyncio.wrap_future(result) if isinstance(result, Future) else result)
+            finished(result)
         except asyncio.CancelledError as error:
             if (task := asyncio.current_task()) and task.cancelling():
                 raise
@@ -113,27 +115,12 @@ async def _call_in_thread(handler: Callable[[Claim[T]], object], job: Claim[T]) 
     outcome: Future[object] = Future()
     outcome.set_running_or_notify_cancel()
 
-    def run(view: _BlockingJob) -> None:
+    def run() -> None:
         try:
-            outcome.set_result(_worker.call(handler, view))
+            outcome.set_result(_worker.call(handler, job))
         except Exception as error:
             outcome.set_exception(error)
 
     context = contextvars.copy_context()
-    threading.Thread(target=context.run, args=[run, _BlockingJob(job)], name="ringkeep-worker", daemon=True).start()
+    threading.Thread(target=context.run, args=[run], name="ringkeep-worker", daemon=True).start()
     return await asyncio.wrap_future(outcome)
-
-
-class _BlockingJob:
-    """A job for a plain function, which cannot await `fail`. In another thread, such a call runs to its end."""
-
-    def __init__(self, job: Claim[Any]) -> None:
-        self._job = job
-        self._loop = asyncio.get_running_loop()
-        self._thread = threading.current_thread()
-
-    def __getattr__(self, name: str) -> Any:
-        member = getattr(self._job, name)
-        if name not in ("done", "fail", "release") or threading.current_thread() is self._thread:
-            return member
-        return lambda *given, **named: asyncio.run_coroutine_threadsafe(member(*given, **named), self._loop).result()

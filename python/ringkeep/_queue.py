@@ -5,10 +5,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import suppress
 from types import TracebackType
-from typing import Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from . import _replica, _ringkeep
 from ._pending import settled
@@ -128,10 +128,11 @@ class Claim(Generic[T]):
     The lease is renewed in the background. Deleting this object before its end fails the job, too.
     """
 
-    __slots__ = ("_native",)
+    __slots__ = ("_native", "_unawaited")
 
     def __init__(self, native: _ringkeep.Claim[T], /) -> None:
         self._native = native
+        self._unawaited: Callable[[], None] | None = None
 
     @property
     def id(self) -> str:
@@ -162,20 +163,30 @@ class Claim(Generic[T]):
         """Raises ConditionFailed if the lease is lost, so that another worker may have the job."""
         self._native.check()
 
-    async def done(self) -> None:
+    def done(self) -> Coroutine[Any, Any, None]:
         """Removes the job from the queue. Raises ConditionFailed if the lease was lost.
 
         Ending a job twice raises InvalidArgument.
         """
-        return await settled(self._native.done())
+        return self._end(self._native.done)
 
-    async def fail(self, error: BaseException | str, /) -> None:
+    def fail(self, error: BaseException | str, /) -> Coroutine[Any, Any, None]:
         """Gives the job back with this error, to be claimed again after its backoff. After its last attempt, it is dead."""
-        return await settled(self._native.fail(error))
+        return self._end(lambda: self._native.fail(error))
 
-    async def release(self, delay: Seconds = 0) -> None:
+    def release(self, delay: Seconds = 0) -> Coroutine[Any, Any, None]:
         """Gives the job back, to be claimed again after `delay` seconds. After its last attempt, it is dead."""
-        return await settled(self._native.release(delay))
+        return self._end(lambda: self._native.release(delay))
+
+    def _end(self, start: Callable[[], None]) -> Coroutine[Any, Any, None]:
+        """A plain function cannot await this. The block then ends the job as it was asked to, and not as done."""
+
+        async def end() -> None:
+            self._unawaited = None
+            await settled(start())
+
+        self._unawaited = self._unawaited or start
+        return end()
 
     async def _leave_loop(self) -> None:
         await settled(self._native._leave_loop())
@@ -187,4 +198,9 @@ class Claim(Generic[T]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if error is None and self._unawaited is not None:
+            try:
+                await self._end(self._unawaited)
+            except Error as failure:
+                error = failure
         await settled(self._native._end(error))

@@ -11,6 +11,7 @@ import collections
 import contextlib
 import enum
 import glob
+import importlib
 import logging
 import os
 import signal
@@ -126,6 +127,15 @@ def _start_watching() -> None:
     if all(thread.name != _WATCHER for thread in threading.enumerate()):
         listeners = _sockets(os.getppid()) & _sockets(os.getpid()) if "gunicorn" in sys.modules else set()
         threading.Thread(target=_watch_server, args=[listeners], name=_WATCHER, daemon=True).start()
+        # Python ends the thread pools before `atexit`, and jobs may need them. The last of these hooks runs first.
+        with contextlib.suppress(AttributeError, RuntimeError):
+            importlib.import_module("concurrent.futures.thread")
+            getattr(threading, "_register_atexit")(_await_jobs_of_server)
+
+
+def _await_jobs_of_server() -> None:
+    if _is_stopping():
+        _await_jobs()
 
 
 def _watch_server(listeners: set[str]) -> None:

@@ -11,7 +11,7 @@ Only the returned object has spans, with its buckets, locks, queues and jobs. No
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from inspect import iscoroutinefunction
 from typing import Any, Self, TypeVar, cast
@@ -381,6 +381,18 @@ class _Job(_Held):
         super().__init__(target, replace(scope, job=(target.id, target.traceparent)))
         self._parent = parent
         self._blocks: list[_Call] = []
+
+    def __getattr__(self, name: str) -> Any:
+        member = super().__getattr__(name)
+        if name not in ("done", "fail", "release") or not isinstance(self._target, aio.Claim):
+            return member
+
+        async def in_span(ending: Awaitable[None]) -> None:
+            with self._scope.start(self._prefix + name):
+                await ending
+
+        # The job must learn of the call, even if nobody awaits it.
+        return lambda *given, **named: in_span(getattr(self._target, name)(*given, **named))
 
     def _ending(self, error: BaseException | None) -> str:
         if error is None:

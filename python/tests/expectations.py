@@ -67,7 +67,7 @@ class Expectations:
     def expect_fields(self, step: dict[str, Any], outcome: Any, wanted: Any) -> None:
         assert isinstance(outcome, dict), f"{outcome!r}"
         assert {name: outcome[name] for name in wanted} == {
-            name: octets(field) if isinstance(field, str) else field for name, field in wanted.items()
+            name: octets(field) if isinstance(field, str) and name != "error" else field for name, field in wanted.items()
         }
 
     def expect_siblings(self, step: dict[str, Any], outcome: Any, wanted: Any) -> None:

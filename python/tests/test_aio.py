@@ -88,7 +88,7 @@ def test_aio_takes_the_same_types() -> None:
     for name in ("Bucket.get", "Bucket.put_many", "Store.bucket", *with_functions):
         assert name in sync and name in mirror
         del sync[name], mirror[name]
-    assert {name: [one.replace("_T", "T") for one in types] for name, types in sync.items()} == mirror
+    assert {name: [one.replace("_T", "T").replace("_K", "K") for one in types] for name, types in sync.items()} == mirror
 
 
 def step(coroutine: Coroutine[Any, Any, Any]) -> Any:

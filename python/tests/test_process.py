@@ -498,3 +498,10 @@ def test_a_forked_child_does_not_lock_the_directory_of_its_killed_parent(run: Ru
         """,
         str(free_port()),
     )
+
+
+def test_git_ignores_a_data_directory_and_one_with_only_that_mark_is_empty(tmp_path: Path) -> None:
+    ringkeep.open(tmp_path / "old").close()
+    (tmp_path / "new").mkdir()
+    assert (tmp_path / "old/.gitignore").rename(tmp_path / "new/.gitignore").read_text() == "*\n"
+    ringkeep.open(tmp_path / "new").close()

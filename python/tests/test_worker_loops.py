@@ -207,7 +207,7 @@ def test_a_failure_counts_if_the_handler_only_reports_it_or_returns_its_future()
     async def main() -> None:
         async with ringkeep.aio.open(timeout_ms=60_000) as db:
             mail = db.queue("mail", max_attempts=1)
-            for handler in (lambda job: [job.fail("by hand")], lambda job: pool.submit(divmod, 1, 0)):
+            for handler in (lambda job: job.fail("by hand").close(), lambda job: pool.submit(divmod, 1, 0)):
                 await mail.push("job")
                 await mail.work(handler, wait=0)
             assert [job.error.split(":")[0] async for job in mail.dead()] == ["by hand", "ZeroDivisionError"]

@@ -29,6 +29,8 @@ pub struct Visitor {
     env: Env,
     directory: PathBuf,
     node: Option<Node>,
+    /// The identity of the directory that the node has opened.
+    place: Option<String>,
 }
 
 impl Visitor {
@@ -42,6 +44,7 @@ impl Visitor {
             env,
             directory: directory.to_owned(),
             node: None,
+            place: None,
         };
         loop {
             match visitor.take_over().await {
@@ -61,7 +64,7 @@ impl Visitor {
         let mark = self.directory.join(VISITOR);
         while self.env.deadline(INTERVAL).limit(end.wait()).await.is_err() {
             if let Some(node) = self.node.take_if(|_| !mark.exists()) {
-                node.close(Some(YIELD_TIME)).await?;
+                self.close(node, Some(YIELD_TIME)).await?;
                 self.env.sleep(YIELD_TIME).await;
             } else if self.node.is_none()
                 && let Err(error) = self.take_over().await
@@ -71,10 +74,24 @@ impl Visitor {
                 break;
             }
         }
-        match self.node {
-            Some(node) => node.close(None).await,
+        match self.node.take() {
+            Some(node) => self.close(node, None).await,
             None => Ok(()),
         }
+    }
+
+    fn present_place(&self) -> Option<String> {
+        let format = std::fs::metadata(self.directory.join("FORMAT")).ok()?;
+        Some(ringkeep_platform::files::identity(&format))
+    }
+
+    async fn close(&self, node: Node, timeout: Option<Duration>) -> Result<()> {
+        if self.place == self.present_place() {
+            return node.close(timeout).await;
+        }
+        // Another directory was moved to its path, and a close would write into that.
+        node.kill();
+        Ok(())
     }
 
     /// Opens the node here, unless one listens.
@@ -117,6 +134,7 @@ impl Visitor {
             ));
         }
         self.node = Some(open_on(engine, settings, Env::system(env.handle().clone())?).await?);
+        self.place = self.present_place();
         Ok(())
     }
 }

@@ -420,8 +420,8 @@ fn check_contents(path: &Path) -> Result<()> {
         let name = entry.map_err(fault)?.file_name();
         match name.to_str() {
             Some(FORMAT) => return Ok(()),
-            // Leftovers of a first start that was killed early, and a folder that new file systems contain.
-            Some(LOCK | OWNER | "FORMAT.new" | "lost+found") => {}
+            // Leftovers of a first start that was killed early or of `rm data/*`, and a folder of new file systems.
+            Some(LOCK | OWNER | "FORMAT.new" | ".gitignore" | "lost+found") => {}
             _ => foreign = Some(name),
         }
     }
