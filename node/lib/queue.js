@@ -8,7 +8,7 @@ const { checkBytes, checkFunction, decodedForError, finished, owned, typeName } 
 const { afterRetry, invalid } = require('./errors.js')
 const { loop, native, now, run, signalOf } = require('./operations.js')
 const options = require('./options.js')
-const { listen } = require('./replica.js')
+const { prepare } = require('./replica.js')
 const { asyncDispose, traceparentOf } = require('./strong.js')
 
 const CONCURRENCY = 8
@@ -99,7 +99,7 @@ class Queue {
     if (!Number.isSafeInteger(concurrency) || concurrency < 1) throw invalid('concurrency must be an integer of at least 1')
     checkFunction('onError must be a function', onError)
     const signal = signalOf(o)
-    listen()
+    prepare()
     const lanes = new Lanes()
     try {
       for (;;) {
@@ -133,7 +133,7 @@ class Queue {
 
   async *jobs(o = {}) {
     options.checkNames(o, ['lease', 'wait', 'signal'])
-    listen()
+    prepare()
     for (let job; (job = await this.#next(o)); ) {
       let goesOn = false
       try {

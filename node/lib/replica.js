@@ -16,16 +16,9 @@ const RETURN_TIME = 2000
 /** The open nodes that are ephemeral or have an archive. */
 const replicas = new Set()
 let isPrepared = false
-let savesData = false
 
-/** Called before such a node opens. */
+/** Called before such a node opens, or a worker starts. Other threads get no signals, so the addon acts for them. */
 function prepare() {
-  savesData = true
-  listen()
-}
-
-/** Also called before a worker starts. Other threads get no signals, so the addon acts for them. */
-function listen() {
   if (isPrepared) return
   isPrepared = true
   if (!isMainThread) return native.closeAtSigterm()
@@ -41,8 +34,6 @@ function handOver() {
 }
 
 async function terminate(signal) {
-  // The application may go on after Ctrl-C.
-  if (signal === 'SIGINT' && !savesData && hasOwnHandler(signal)) return
   native.beginTermination()
   // A handler of the application may only close its server, and expect the process to end.
   for (const node of replicas) node.unref()
@@ -89,4 +80,4 @@ if (isEphemeral() || hasArchive || process.env.RINGKEEP_CONFIG || process.env.RI
   require('node:cluster').once('fork', prepare)
 }
 
-module.exports = { isEphemeral, listen, prepare, replicas }
+module.exports = { isEphemeral, prepare, replicas }

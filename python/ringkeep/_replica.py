@@ -47,6 +47,8 @@ class _Phase(enum.Enum):
 
 
 _phase = _Phase.RUNNING
+#: Whether `_terminate` was installed. uvicorn then calls it at its end.
+_has_handler = False
 #: The calls of `work` that have threads. The exit waits for their jobs.
 workers: set[object] = set()
 
@@ -107,12 +109,14 @@ def _end_after_threads() -> None:
 
 
 def _install_handler() -> None:
+    global _has_handler
     try:
         signal.signal(signal.SIGTERM, _terminate)
     except ValueError:
         # This is not the main thread.
         _ringkeep.close_at_sigterm()
     else:
+        _has_handler = True
         _ringkeep.watch_sigterm()
 
 
@@ -142,7 +146,8 @@ def _watch_server(listeners: set[str]) -> None:
     """Begins the handover once the server has got SIGTERM. It waits for open streams or tasks until it is killed."""
     _signals.leave_to_application()
     while not _is_stopping() or _is_replaced(listeners):
-        _let_uvicorn_exit(signal.getsignal(signal.SIGTERM))
+        if not _has_handler:
+            _let_uvicorn_exit(signal.getsignal(signal.SIGTERM))
         time.sleep(_WATCH_INTERVAL)
     _ringkeep.begin_termination()
 
@@ -247,10 +252,11 @@ def _unblock_after_fork() -> None:
 
 
 def _reset_in_child() -> None:
-    global _phase
+    global _phase, _has_handler
     _phase = _Phase.RUNNING
     if signal.getsignal(signal.SIGTERM) is _terminate:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        _has_handler = False
     # A worker that has inherited the store may take the node over.
     if util := sys.modules.get("multiprocessing.util"):
         util.register_after_fork(_exit, _close_with_worker)

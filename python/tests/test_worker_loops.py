@@ -216,6 +216,21 @@ def test_a_failure_counts_if_the_handler_only_reports_it_or_returns_its_future()
         asyncio.run(main())
 
 
+def test_close_waits_for_a_handler_that_goes_on_after_done(node: ringkeep.Node) -> None:
+    db = ringkeep.connect(f"ringkeep://{node.address}", timeout=TIMEOUT)
+    db.queue("mail").push("job")
+
+    def handle(job: ringkeep.Claim[bytes]) -> None:
+        job.done()
+        pool.submit(db.close, TIMEOUT)
+        list(db.queue("empty").jobs())
+        db.incr("sent")
+
+    with ThreadPoolExecutor() as pool:
+        db.queue("mail").work(handle)
+    assert node["sent"] == b"1"
+
+
 def test_work_returns_after_close_although_its_handler_hangs(node: ringkeep.Node) -> None:
     node.queue("mail").push("job")
     returned = threading.Event()

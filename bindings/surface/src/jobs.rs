@@ -111,7 +111,9 @@ impl ClaimHandle {
     /// Notes whether the handler or the block of the job runs. The process waits for that at SIGTERM.
     pub fn set_handling(&self, runs: bool) {
         if let Ok(held) = self.0.object() {
-            *held.handling.lock() = held.working.lock().clone().filter(|_| runs);
+            let working = held.working.lock().clone().filter(|_| runs);
+            held.claim.set_handling(working.is_some());
+            *held.handling.lock() = working;
         }
     }
 

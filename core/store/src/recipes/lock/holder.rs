@@ -96,6 +96,8 @@ struct Progress {
     may_be_finished: bool,
     /// Whether the application works under it, so that `close` must not give it to another process.
     is_running: bool,
+    /// Whether the handler of a worker runs. It may go on after the end of its job.
+    is_handled: bool,
     prefetch: Prefetch,
 }
 
@@ -133,7 +135,7 @@ impl Locks {
         self.is_closing.store(true, Ordering::SeqCst);
         let mut has_work = false;
         for holder in self.all() {
-            if holder.is_running() {
+            if holder.is_running() || holder.progress.lock().is_handled {
                 has_work = true;
             } else if holder.is_job() {
                 holder.end(None);
@@ -238,6 +240,10 @@ impl Guard {
         }
         progress.is_running = true;
         progress.undelivered.take().ok_or_else(no_reply)
+    }
+
+    pub(crate) fn set_handling(&self, runs: bool) {
+        self.0.progress.lock().is_handled = runs;
     }
 
     /// Lets `close` wait for the release.
@@ -345,6 +351,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         self.0.end(None);
+        self.set_handling(false);
         self.0.progress.lock().is_running = false;
         if self.0.waiter.has_place() || self.0.turn.try_lock().is_err() || self.0.has_request() {
             self.0.start_maintenance();

@@ -95,6 +95,11 @@ impl Claim {
         self.guard.want_prefetch();
     }
 
+    /// Notes whether the handler of the job runs. `Store::close` waits for that, even if the job has ended.
+    pub fn set_handling(&self, runs: bool) {
+        self.guard.set_handling(runs);
+    }
+
     /// Undoes `prefetch_next`, because the worker's loop ends.
     pub fn cancel_prefetch(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.guard.undo_prefetch())

@@ -37,7 +37,7 @@ impl Locks {
     pub(crate) fn has_worker(&self) -> bool {
         self.all().iter().any(|holder| {
             let progress = holder.progress.lock();
-            progress.is_running && progress.prefetch == Prefetch::Wanted
+            progress.is_handled || progress.is_running && progress.prefetch == Prefetch::Wanted
         })
     }
 
