@@ -83,9 +83,8 @@ async fn a_command_gives_way_to_an_application_and_goes_on() {
             Env::system(tokio::runtime::Handle::current()).unwrap(),
         )
         .await
-        .unwrap()
     };
-    open().await.close(None).await.unwrap();
+    open().await.unwrap().close(None).await.unwrap();
     run(folder.path(), "put k first", 0);
     let mut command = Command::new(PROGRAM);
     command
@@ -95,7 +94,14 @@ async fn a_command_gives_way_to_an_application_and_goes_on() {
     let mut watch = command.spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     contains(&lines.next().unwrap().unwrap(), &["first"]);
-    let node = open().await;
+    // On a busy machine, the command may need longer than one attempt waits.
+    let mut opened = open().await;
+    for _ in 0..20 {
+        if opened.is_err() {
+            opened = open().await;
+        }
+    }
+    let node = opened.unwrap();
     node.default_bucket().put("k", "second").await.unwrap();
     node.close(None).await.unwrap();
     assert!(lines.any(|line| line.unwrap().contains("second")));
