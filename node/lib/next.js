@@ -10,6 +10,8 @@ const { invalid } = require('./errors.js')
 
 const RETRY_PAUSE = 1000
 const LASTING = ['RINGKEEP_INVALID_ARGUMENT', 'RINGKEEP_CLOSED', 'RINGKEEP_CANCELED']
+/** A module may call these while the build loads it, because they return no data. */
+const WITHOUT_DATA = ['put', 'putMany', 'push', 'publish', 'mirror', 'work', 'jobs']
 const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
 
 /** Whether `next build` runs. Its store must neither join the cluster, nor leave a directory in the image. */
@@ -17,24 +19,37 @@ function isBuild({ NEXT_PHASE, RINGKEEP_CONNECT }) {
   return NEXT_PHASE === 'phase-production-build' && !RINGKEEP_CONNECT
 }
 
-/** Tells Next.js that the present page or route needs a request. It then does not render that during the build. */
-function awaitRequest() {
+function emptyStore(name) {
+  return invalid(`${name} would use the empty store of next build. Call it within a request, or give the build RINGKEEP_CONNECT`)
+}
+
+/** Tells Next.js that the present page or route needs a request. That throws or never ends, unless it is static anyway. */
+function awaitRequest(name) {
   try {
     return createRequire(path.resolve('package.json'))('next/server').connection()
   } catch (error) {
-    // A module may use the store while it loads.
-    if (!error.message.includes('outside a request scope')) throw error
+    // The other errors are signals for Next.js itself.
+    if (error.digest !== undefined || !(error instanceof Error) || error.$$typeof) throw error
+    if (!error.message.includes('outside a request scope')) throw emptyStore(name)
   }
 }
 
 /** Keeps the empty store of the build out of all pages. This changes classes, but only in a process of `next build`. */
-function preventPrerendering(...classes) {
+function preventPrerendering(Mirror, ...classes) {
+  for (const name of ['get', 'has', 'keys', 'size']) {
+    function refuse() {
+      awaitRequest('a mirror')?.catch(() => {})
+      throw emptyStore('a mirror')
+    }
+    Object.defineProperty(Mirror.prototype, name, name === 'size' ? { get: refuse } : { value: refuse })
+  }
   for (const { prototype } of classes) {
     for (const name of Object.getOwnPropertyNames(prototype)) {
       const method = prototype[name]
       if (['constructor', 'queue', 'watch', 'subscribe'].includes(name)) continue
       async function call(...args) {
-        await awaitRequest()
+        await awaitRequest(name)
+        if (!WITHOUT_DATA.includes(name)) throw emptyStore(name)
         return method.apply(this, args)
       }
       async function* iterate(...args) {

@@ -13,6 +13,8 @@ const SIGNALS = ['SIGTERM', 'SIGINT']
 /** The time between two looks at the running jobs, and after the last one for the process to end by itself. */
 const JOB_INTERVAL = 10
 const RETURN_TIME = 2000
+/** A process that still runs this long after a signal may not mean to end. */
+const SURVIVAL_TIME = 5000
 /** The open nodes that are ephemeral or have an archive. */
 const replicas = new Set()
 let isPrepared = false
@@ -38,10 +40,16 @@ async function terminate(signal) {
   // A handler of the application may only close its server, and expect the process to end.
   for (const node of replicas) node.unref()
   if (native.wereWorkersStopped()) delayExit(awaitJobs)
-  if (hasOwnHandler(signal)) return
+  if (hasOwnHandler(signal)) return warnIfSurviving(signal)
   await Promise.all([stopWorkers(signal), awaitJobs()])
   if (native.wereWorkersStopped()) await sleep(RETURN_TIME, undefined, { ref: false })
   process.exit(128 + constants.signals[signal])
+}
+
+/** Nobody can tell whether a handler of the application will end the process. */
+async function warnIfSurviving(signal) {
+  await sleep(SURVIVAL_TIME, undefined, { ref: false })
+  if (native.wereWorkersStopped()) console.error(`ringkeep: since ${signal}, this process takes no more jobs. End it, or use another signal`)
 }
 
 async function awaitJobs() {

@@ -169,6 +169,20 @@ def test_next_prerenders_nothing_from_the_store_and_refuses_an_ephemeral_store_t
     assert "instrumentation.ts" in server.log.read_text()
 
 
+@pytest.mark.parametrize(
+    "route",
+    [
+        "export const dynamic = 'force-static'\nexport const GET = async () => Response.json(await db.count())",
+        "const { size } = await db.mirror()\nexport const GET = () => Response.json(size)",
+    ],
+)
+def test_next_refuses_to_build_a_page_from_the_empty_store(site: Site, route: str) -> None:
+    site.write(*NEXT_FILES)
+    (site.folder / "app/route.ts").write_text("import { db } from '../db'\n" + route)
+    with pytest.raises(AssertionError, match="the empty store of next build"):
+        run(site.folder, *NEXT, "build")
+
+
 def test_a_hot_reload_of_next_keeps_the_store(site: Site) -> None:
     site.write(*NEXT_FILES)
     server = site.start([*NEXT, "dev", "--hostname", "127.0.0.1"])
