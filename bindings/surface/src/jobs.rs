@@ -111,7 +111,11 @@ impl ClaimHandle {
     /// Notes whether the handler or the block of the job runs. The process waits for that at SIGTERM.
     pub fn set_handling(&self, runs: bool) {
         if let Ok(held) = self.0.object() {
-            let working = held.working.lock().clone().filter(|_| runs);
+            let working = if runs {
+                held.working.lock().clone()
+            } else {
+                None
+            };
             held.claim.set_handling(working.is_some());
             *held.handling.lock() = working;
         }

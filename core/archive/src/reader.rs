@@ -29,8 +29,6 @@ pub struct Item {
     pub key: Bytes,
     /// Its data.
     pub content: Content,
-    /// The generation that has written a record of an eventual bucket.
-    pub generation: Option<u32>,
 }
 
 impl Item {
@@ -119,19 +117,16 @@ impl Reader {
         };
 
         let bytes = merged.value;
-        let (content, generation) = match merged.action {
+        let content = match merged.action {
             Action::Delete => return,
-            Action::Value { expires } => (Content::Value { bytes, expires }, None),
-            Action::Record { generation } | Action::Merge { generation } => {
-                (Content::Record(bytes), Some(generation))
-            }
+            Action::Value { expires } => Content::Value { bytes, expires },
+            Action::Record { .. } | Action::Merge { .. } => Content::Record(bytes),
         };
         let item = Item {
             shard: merged.place.shard,
             // A slice would keep its whole frame in memory.
             key: Bytes::copy_from_slice(&key),
             content,
-            generation,
         };
         self.items_bytes += item.byte_len();
         self.items.push(item);

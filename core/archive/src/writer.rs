@@ -41,7 +41,7 @@ pub enum Change {
     /// Replaces what earlier runs have.
     Put(Content),
     /// Merges an encoded record with that of earlier runs. It replaces one of an earlier generation, because the
-    /// versions of two clusters cannot be compared.
+    /// new cluster has loaded that.
     Merge(Bytes),
     /// Removes the key.
     Delete,

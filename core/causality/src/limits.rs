@@ -2,8 +2,14 @@
 //! A put past a limit is refused and nothing is dropped. Deletes are never refused.
 
 use super::siblings::{Payload, Record, Sibling};
+use bytes::Bytes;
 use ringkeep_base::error::Detail;
+use ringkeep_base::inner::NAME_BYTES_MAX;
 use ringkeep_base::{Error, ErrorKind, Result};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// The most bytes that a record needs for a sibling, apart from its value.
+pub const SIBLING_BYTES: usize = 64;
 
 /// The limits of one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +47,28 @@ impl Limits {
             }),
         )
     }
+}
+
+/// Concurrent writes can exceed the size of a record. This takes the oldest siblings that do not fit, each with a key
+/// of its own. That key has a hash of the value, so it replaces no other one.
+pub fn take_excess(key: &[u8], record: &mut Record, bytes_max: usize) -> Vec<(Bytes, Sibling)> {
+    let mut bytes = 0;
+    let fits = |sibling: &&Sibling| {
+        bytes += sibling.value(0).map_or(0, Bytes::len) + SIBLING_BYTES;
+        bytes <= bytes_max
+    };
+    let siblings = &mut record.siblings;
+    let fitting = siblings.iter().rev().take_while(fits).count().max(1);
+    let start = key.get(..NAME_BYTES_MAX).unwrap_or(key);
+    let mut excess = Vec::new();
+    for sibling in siblings.drain(..siblings.len().saturating_sub(fitting)) {
+        if let Payload::Value(value) = &sibling.payload {
+            let hash = xxh3_64_with_seed(value, xxh3_64(key));
+            let own = [start, format!("#sibling-{hash:016x}").as_bytes()].concat();
+            excess.push((own.into(), sibling));
+        }
+    }
+    excess
 }
 
 #[cfg(test)]

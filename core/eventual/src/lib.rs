@@ -238,6 +238,22 @@ impl Eventual {
             .filter(|(_, count)| *count > 0)
             .collect_map()
     }
+
+    /// The reason why moves or repairs do not end, if that is a slow link.
+    #[must_use]
+    pub fn slow_link(&self, topology: &Topology) -> Option<ringkeep_base::Error> {
+        let Context { hints, peers, .. } = &self.context;
+        let has_work = |node| hints.pending_for(node) > 0 || self.rebalance.left() > 0;
+        let is_stalled = |node: &NodeNumber| {
+            self.exchange.is_too_slow(*node) && !peers.is_down(*node) && has_work(*node)
+        };
+        topology
+            .members
+            .keys()
+            .copied()
+            .find(is_stalled)
+            .map(repair::too_slow)
+    }
 }
 
 impl BucketEngine for Eventual {

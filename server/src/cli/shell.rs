@@ -187,10 +187,11 @@ fn own_options(
         } else {
             shell.connect.clone()
         },
-        path: given
-            .path
-            .clone()
-            .or_else(|| shell.path.clone().filter(|_| !typed("connect"))),
+        path: if given.path.is_some() || typed("connect") {
+            given.path.clone()
+        } else {
+            shell.path.clone()
+        },
         timeout: given.timeout.or(shell.timeout),
         json: given.json || shell.json,
     }

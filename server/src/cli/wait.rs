@@ -89,11 +89,9 @@ async fn obstacle(
             "wait must ask each member, and a directory leads to only one: use --connect",
         ));
     }
-    let members = status
-        .members
-        .iter()
-        .filter(|_| options.path.is_none())
-        .filter(|member| member.state != "down" && !member.address.is_empty());
+    let members = status.members.iter().filter(|member| {
+        options.path.is_none() && member.state != "down" && !member.address.is_empty()
+    });
     let reports =
         match try_join_all(members.map(|member| client.member_status(&member.id, ANSWER_TIMEOUT)))
             .await

@@ -23,13 +23,11 @@ impl Model {
     fn items(&self) -> Vec<Item> {
         let mut items = Vec::new();
         for (&shard, keys) in &self.0 {
-            for (key, (content, generation)) in keys.clone() {
-                let generation = matches!(content, Content::Record(_)).then_some(generation);
+            for (key, (content, _)) in keys.clone() {
                 items.push(Item {
                     shard,
                     key,
                     content,
-                    generation,
                 });
             }
         }

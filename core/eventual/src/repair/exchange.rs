@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::pace::Pace;
 use crate::Context;
+use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
@@ -27,6 +28,11 @@ pub(super) type Position = (BucketId, Bytes);
 
 /// Least bytes that a record counts for in the rate limit between data centres, to cover its processing.
 pub(super) const RECORD_BYTES_MIN: usize = 2 << 10;
+
+/// A large record gets one usual timeout for this many bytes.
+const BYTES_PER_TIMEOUT: usize = 256 << 10;
+/// How long a transfer that was too slow is remembered. That outlasts the next attempt.
+const SLOWNESS_LIFETIME: Duration = Duration::from_secs(300);
 
 /// Counters of one or more exchanges.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -69,6 +75,8 @@ pub struct Exchange {
     /// Rate limit shared by all exchanges with other data centres.
     remote_pace: Arc<Mutex<Pace>>,
     syncs: Arc<Mutex<BTreeMap<NodeNumber, Arc<Syncs>>>>,
+    /// The members with which a recent request has outlived its records.
+    slow: Arc<Mutex<BTreeMap<NodeNumber, Deadline>>>,
 }
 
 /// The requests to one member to sync its disk. There is one at a time, and the next one serves all tasks that
@@ -135,6 +143,7 @@ impl Exchange {
         );
         Self {
             syncs: Arc::default(),
+            slow: Arc::default(),
             context,
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             remote_pace: Arc::new(Mutex::new(remote_pace)),
@@ -175,14 +184,7 @@ impl Exchange {
         let mut scratch = Vec::new();
         let tail = request.encode(&mut scratch).len();
         let sent = HEADER_BYTES + scratch.len() + tail;
-        let began = self.context.env.now();
         let response = self.call(peer, request).await?;
-        let took_ms = (self.context.env.now() - began).as_millis();
-        if took_ms > self.context.settings.limits.record_age_ms.into() {
-            tracing::warn!(
-                "records from n{peer} are refused, because they took {took_ms} ms: raise limits.record_age_ms on all members"
-            );
-        }
         scratch.clear();
         let tail = response.encode(&mut scratch).len();
         exchanged.bytes += (sent + HEADER_BYTES + scratch.len() + tail) as u64;
@@ -190,17 +192,26 @@ impl Exchange {
     }
 
     pub(super) async fn call(&self, peer: NodeNumber, request: Request) -> Result<Response> {
-        let deadline = self
-            .context
-            .peers
-            .transfer_deadline(peer, self.peer_timeout);
-        match self
-            .context
-            .peers
-            .call(peer, request, deadline)
-            .await
-            .and_then(Response::into_result)?
-        {
+        let Context {
+            env,
+            peers,
+            settings,
+            ..
+        } = &self.context;
+        let bytes: usize = match &request {
+            Request::Ingest(batch) => batch.records.iter().map(|(_, record)| record.len()).sum(),
+            _ => 0,
+        };
+        let timeouts = u32::try_from(bytes / BYTES_PER_TIMEOUT).unwrap_or(u32::MAX);
+        let deadline = peers.transfer_deadline(peer, self.peer_timeout * timeouts.max(1));
+        let began = env.now();
+        let response = peers.call(peer, request, deadline).await;
+        if env.now() - began >= Duration::from_millis(settings.limits.record_age_ms) {
+            let mut slow = self.slow.lock();
+            slow.retain(|_, until| !until.passed());
+            slow.insert(peer, env.deadline(SLOWNESS_LIFETIME));
+        }
+        match response.and_then(Response::into_result)? {
             Response::StaleEpoch { epoch } | Response::NotOwner { epoch } => {
                 // Perhaps no reachable member has that epoch yet; the next try asks again.
                 let _fetched = self
@@ -215,6 +226,14 @@ impl Exchange {
             }
             response => Ok(response),
         }
+    }
+
+    /// Whether a recent request to a member took so long that its records were refused.
+    pub(crate) fn is_too_slow(&self, peer: NodeNumber) -> bool {
+        self.slow
+            .lock()
+            .get(&peer)
+            .is_some_and(|until| !until.passed())
     }
 
     /// Has a member sync everything that it has confirmed to disk.
@@ -278,6 +297,14 @@ impl Exchange {
     pub(super) fn topology(&self) -> Result<Arc<Topology>> {
         current(self.context.source.as_ref())
     }
+}
+
+pub(crate) fn too_slow(peer: NodeNumber) -> Error {
+    let text = format!(
+        "records to or from n{peer} are refused, because they travel too long: if the link is that slow, raise \
+         limits.record_age_ms and timeouts.peer_ms on all members"
+    );
+    Error::new(ErrorKind::Timeout, text)
 }
 
 #[cfg(test)]

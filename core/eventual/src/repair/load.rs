@@ -1,148 +1,195 @@
-//! Merges records of the archive into the copies of a shard that has lost a majority of its owners. The archive is one
-//! more replica, so a record that arrives late or twice does no harm.
+//! Merges records of the archive into the copies of shards that do not serve. The archive is one more replica, so a
+//! record that arrives late or twice does no harm. A majority gets each; `rebalance` then compares all owners.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 
-use super::exchange::Exchange;
-use super::ingest::{BATCH_RECORDS, Batcher, Delivery};
+use super::exchange::{Exchange, too_slow};
+use super::ingest::{Batcher, Delivery};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{NodeNumber, TraceId};
-use ringkeep_peers::{current, gone};
-use ringkeep_ring::shard::ShardId;
-use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_wire::{Ingest, Request, Response, Route};
+use ringkeep_base::ids::{BucketId, NodeNumber, Time, TraceId};
+use ringkeep_base::sync::Mutex;
+use ringkeep_causality::limits::take_excess;
+use ringkeep_causality::{Record, decode, encode};
+use ringkeep_peers::gone;
+use ringkeep_ring::{Resolver, Topology};
+use ringkeep_wire::{Ingest, Route};
+
+/// The batches that travel at a time.
+const CONCURRENCY: usize = 8;
+/// The attempts for one batch. Each timeout doubles the time of the next one.
+const ATTEMPTS: usize = 5;
 
 /// A record in the archive.
 #[derive(Debug)]
 pub struct ArchivedRecord {
+    /// Its bucket.
+    pub bucket: BucketId,
     /// Its key.
     pub key: Bytes,
     /// The encoded record.
     pub record: Bytes,
-    /// Whether an earlier cluster has written it. This one has loaded its values under new versions, so it counts only
-    /// if no owner has the key.
-    pub is_inherited: bool,
 }
 
-impl Exchange {
-    /// Stores records, in the order of their keys, on a majority of a shard's owners.
+/// A load of eventual buckets.
+#[derive(Debug)]
+pub struct RecordLoad {
+    exchange: Exchange,
+    /// Owners that have missed a batch. They get further ones only if the others are no majority.
+    left_out: Mutex<BTreeSet<NodeNumber>>,
+}
+
+impl RecordLoad {
+    /// Begins a load.
+    #[must_use]
+    pub fn new(exchange: Exchange) -> Self {
+        Self {
+            exchange,
+            left_out: Mutex::default(),
+        }
+    }
+
+    /// Stores records, in the order of the archive, on a majority of their owners.
     ///
     /// # Errors
-    /// `QuorumUnavailable` if too few owners answer, or if the owners change. It can be repeated.
-    pub async fn load(&self, shard: ShardId, records: &[ArchivedRecord]) -> Result<()> {
-        let topology = current(self.context.source.as_ref())?;
-        let bucket = topology
-            .buckets
-            .get(&shard.bucket)
-            .ok_or_else(|| gone(shard.bucket))?;
-        let route = Route {
-            bucket: shard.bucket,
-            partition: shard.partition,
+    /// Those of `check_lease` and of the owners. `QuorumUnavailable` if the owners change. It can be repeated.
+    pub async fn add(
+        &self,
+        records: Vec<ArchivedRecord>,
+        check_lease: &(dyn Fn() -> Result<()> + Sync),
+    ) -> Result<()> {
+        let topology = self.exchange.topology()?;
+        for batches in self.batches(&topology, records)?.chunks(CONCURRENCY) {
+            try_join_all(
+                batches
+                    .iter()
+                    .map(|batch| self.store(batch.clone(), check_lease)),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    fn batches(&self, topology: &Topology, records: Vec<ArchivedRecord>) -> Result<Vec<Ingest>> {
+        let context = &self.exchange.context;
+        let limits = &context.settings.limits;
+        let now_ms = context.env.unix_ms();
+        let route = |bucket, key: &Bytes| Route {
+            bucket,
+            partition: topology.partition_of(bucket, key),
             epoch: topology.epoch,
             sloppy: false,
             trace: TraceId::default(),
         };
-        let owners = topology.leaders(shard.partition, bucket);
-        for chunk in records.chunks(BATCH_RECORDS) {
-            let lookups = chunk
+        let mut batches = Vec::new();
+        let mut batcher = Batcher::default();
+        for ArchivedRecord {
+            bucket,
+            key,
+            record: mut encoded,
+        } in records
+        {
+            let settings = topology.buckets.get(&bucket).ok_or_else(|| gone(bucket))?;
+            let mut record = decode(&encoded)?;
+            // A new cluster has nothing that a tombstone could replace.
+            if topology.opening && record.live(now_ms).next().is_none() {
+                continue;
+            }
+            if key.len() > limits.key_bytes as usize {
+                let text = format!(
+                    "it has a key of {} bytes: raise limits.key_bytes",
+                    key.len()
+                );
+                return Err(Error::invalid(text));
+            }
+            if encoded.len() > limits.record_bytes as usize {
+                for (key, sibling) in take_excess(&key, &mut record, limits.record_bytes as usize) {
+                    if settings.resolver == Resolver::Siblings {
+                        tracing::warn!(
+                            bucket = settings.name,
+                            "the siblings of a key exceed limits.record_bytes, so one of them is restored as {key:?}"
+                        );
+                        batches.push(Ingest {
+                            route: route(bucket, &key),
+                            captured: Time(0),
+                            records: vec![(key, encode(&Record::first(sibling)))],
+                        });
+                    }
+                }
+                encoded = encode(&record);
+            }
+            batches.extend(batcher.add(route(bucket, &key), Time(0), key, encoded));
+        }
+        batches.extend(batcher.finish());
+        Ok(batches)
+    }
+
+    async fn store(
+        &self,
+        mut batch: Ingest,
+        check_lease: &(dyn Fn() -> Result<()> + Sync),
+    ) -> Result<()> {
+        let context = &self.exchange.context;
+        let Route {
+            bucket, partition, ..
+        } = batch.route;
+        let topology = self.exchange.topology()?;
+        batch.route.epoch = topology.epoch;
+        let bucket = topology.buckets.get(&bucket).ok_or_else(|| gone(bucket))?;
+        let sets = topology.replica_set(partition, bucket).sets();
+        let unavailable = || {
+            let text = format!("too few owners of partition {partition} take its data");
+            Error::new(ErrorKind::QuorumUnavailable, text)
+        };
+        let mut lacking = topology.owners(partition, bucket);
+        lacking.retain(|owner| !topology.is_removed(*owner));
+        let mut stored = BTreeSet::new();
+        let mut failure = None;
+        for attempt in 0..ATTEMPTS {
+            // In this order, so that the owners refuse a batch that has outlived the lease for long.
+            batch.captured = context.replica.clock.now();
+            check_lease()?;
+            let mut asked = lacking.clone();
+            if attempt == 0 {
+                asked.retain(|owner| {
+                    !self.left_out.lock().contains(owner) && !context.peers.is_down(*owner)
+                });
+            }
+            let deliveries = asked
                 .iter()
-                .map(|archived| self.is_needed(archived, &owners, route));
-            let needs = try_join_all(lookups).await?;
-            let mut batcher = Batcher::default();
-            let now = self.context.replica.clock.now();
-            for (archived, _) in chunk.iter().zip(needs).filter(|(_, is_needed)| *is_needed) {
-                if let Some(batch) =
-                    batcher.add(route, now, archived.key.clone(), archived.record.clone())
-                {
-                    self.deliver_to_owners(&topology, bucket, batch).await?;
+                .map(|owner| self.exchange.deliver(*owner, batch.clone()));
+            for (owner, delivery) in asked.iter().zip(join_all(deliveries).await) {
+                match delivery {
+                    Ok(Delivery::Stored(_)) => drop(stored.insert(*owner)),
+                    Ok(Delivery::Stale(_)) => failure = Some(too_slow(*owner)),
+                    Err(error) => failure = Some(error),
                 }
             }
-            if let Some(batch) = batcher.finish() {
-                self.deliver_to_owners(&topology, bucket, batch).await?;
+            // A new owner may have copied the shard before these records came.
+            if self.exchange.topology()?.changed_at(partition) > topology.epoch {
+                return Err(unavailable());
+            }
+            lacking.retain(|owner| !stored.contains(owner));
+            let has_stored = |owner| stored.contains(&owner);
+            if !stored.is_empty() && sets.iter().all(|set| topology.is_met(set, &has_stored)) {
+                let mut left_out = self.left_out.lock();
+                left_out.retain(|owner| !stored.contains(owner));
+                left_out.extend(lacking);
+                return Ok(());
+            }
+            if attempt > 0
+                && lacking
+                    .iter()
+                    .all(|owner| self.exchange.is_too_slow(*owner))
+            {
+                break;
             }
         }
-        // A new owner may have copied the shard before these records came.
-        let now = current(self.context.source.as_ref())?;
-        if now.changed_at(shard.partition) > topology.epoch {
-            return Err(unavailable(route));
-        }
-        Ok(())
+        let slow = lacking
+            .into_iter()
+            .find(|owner| self.exchange.is_too_slow(*owner));
+        Err(slow.map(too_slow).or(failure).unwrap_or_else(unavailable))
     }
-
-    async fn is_needed(
-        &self,
-        archived: &ArchivedRecord,
-        owners: &[NodeNumber],
-        route: Route,
-    ) -> Result<bool> {
-        if !archived.is_inherited {
-            return Ok(true);
-        }
-        for owner in owners {
-            if self.has_key(*owner, route, &archived.key).await? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    async fn has_key(&self, owner: NodeNumber, route: Route, key: &Bytes) -> Result<bool> {
-        let replica = &self.context.replica;
-        if owner == replica.number() {
-            return Ok(replica.read(route.partition, route.bucket, key)?.is_some());
-        }
-        let fetch = Request::Fetch {
-            route,
-            key: key.clone(),
-            full: false,
-        };
-        match self.call(owner, fetch).await? {
-            Response::Digest { hash, .. } => Ok(hash.is_some()),
-            _ => Err(Error::corrupt(
-                "unexpected answer to a request for a digest",
-            )),
-        }
-    }
-
-    async fn deliver_to_owners(
-        &self,
-        topology: &Topology,
-        bucket: &BucketSettings,
-        batch: Ingest,
-    ) -> Result<()> {
-        let route = batch.route;
-        let mut owners = topology.owners(route.partition, bucket);
-        owners.retain(|owner| !topology.is_removed(*owner));
-        let deliveries = join_all(
-            owners
-                .iter()
-                .map(|owner| self.deliver(*owner, batch.clone())),
-        )
-        .await;
-        let mut stored = BTreeSet::new();
-        for (owner, delivery) in owners.iter().zip(deliveries) {
-            if let Ok(Delivery::Stored(_)) = delivery {
-                stored.insert(*owner);
-            }
-        }
-        let sets = topology.replica_set(route.partition, bucket).sets();
-        let is_met = sets
-            .iter()
-            .all(|set| topology.is_met(set, &|owner| stored.contains(&owner)));
-        if stored.is_empty() || !is_met {
-            return Err(unavailable(route));
-        }
-        Ok(())
-    }
-}
-
-fn unavailable(route: Route) -> Error {
-    let text = format!(
-        "the new owners of partition {} have not taken over yet",
-        route.partition
-    );
-    Error::new(ErrorKind::QuorumUnavailable, text)
 }

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::exchange::{Exchange, Exchanged, Position, RECORD_BYTES_MIN};
+use super::exchange::{Exchange, Exchanged, Position, RECORD_BYTES_MIN, too_slow};
 use super::ingest::{Batcher, Delivery, LOOKUPS_MAX};
 use crate::replica::Table;
 use crate::replica::merkle::Region;
 use crate::replica::{CopyId, PendingFetch};
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_causality::{RecordHash, encoding};
 use ringkeep_wire::merkle::MerkleRequest;
@@ -310,11 +310,4 @@ fn cost_of(records: &[(Bytes, Bytes)]) -> usize {
         .iter()
         .map(|(key, record)| (key.len() + record.len()).max(RECORD_BYTES_MIN))
         .sum()
-}
-
-fn too_slow(peer: NodeNumber) -> Error {
-    Error::new(
-        ErrorKind::Timeout,
-        format!("records took longer than limits.record_age_ms to or from n{peer}"),
-    )
 }

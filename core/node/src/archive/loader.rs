@@ -18,6 +18,9 @@ use ringkeep_ring::Topology;
 use ringkeep_store::{Backend, Control, Driver, Store, Target};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
 
+/// A request gets one usual timeout for this many bytes.
+const BYTES_PER_TIMEOUT: u64 = 512 << 10;
+
 /// The backend through which a restore writes.
 #[derive(Debug)]
 pub(super) struct Loader {
@@ -33,9 +36,10 @@ impl Loader {
         })
     }
 
-    /// A store over this backend. The node keeps running when it is dropped.
-    pub(super) fn store(self: &Arc<Self>) -> Store {
-        let settings = Settings::clone(&self.core.settings);
+    /// A store with enough time to write this many bytes. The node keeps running when it is dropped.
+    pub(super) fn store(self: &Arc<Self>, bytes: usize) -> Store {
+        let mut settings = Settings::clone(&self.core.settings);
+        settings.timeout_ms *= (bytes as u64 / BYTES_PER_TIMEOUT).max(1);
         let target = Target::Fixed(Arc::clone(self) as _);
         let driver = Driver::new(self.core.env.clone(), settings, target);
         Store::borrowing(driver)
@@ -69,15 +73,11 @@ impl Backend for Loader {
         self: Arc<Self>,
         request: ReadRequest,
     ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
-        Box::pin(async move { self.core.read_anywhere(&request, false).await })
+        Arc::clone(&self.core).read(request)
     }
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
-        Box::pin(async move {
-            let _guard = self.core.gate.enter()?;
-            self.check_lease()?;
-            self.core.write_anywhere(&request, false).await
-        })
+        Arc::clone(&self.core).write(request)
     }
 
     fn transact(

@@ -22,7 +22,7 @@ use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Error, ErrorKind, Result};
 
-use ringkeep_eventual::repair::ArchivedRecord;
+use ringkeep_eventual::repair::{ArchivedRecord, RecordLoad};
 use ringkeep_life::Waits;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::TopologySource;
@@ -221,7 +221,7 @@ impl HeadWriter {
             return Err(overtaken("the members have not agreed on the recovery yet"));
         }
         if let Some(restore) = &head.restore {
-            Load::new(self, &head, restore, replaced).run().await?;
+            Load::new(self, &head, restore, replaced)?.run().await?;
             if topology.opening {
                 log_restored(&head);
             }
@@ -296,7 +296,7 @@ impl HeadWriter {
     }
 }
 
-/// Keys that do not become tables are written like those of an application, and with its time limits.
+/// Strong keys that do not become tables are written by commands, which have time limits.
 fn with_slow_link_advice(error: Error) -> Error {
     if !matches!(
         error.kind(),
@@ -350,6 +350,7 @@ struct Load<'a> {
     restore: &'a Restore,
     replaced: Option<u64>,
     loader: Arc<Loader>,
+    records: RecordLoad,
     /// The last key that is loaded.
     loaded: Mutex<Option<(ShardId, Bytes)>>,
 }
@@ -360,17 +361,18 @@ impl<'a> Load<'a> {
         head: &Head,
         restore: &'a Restore,
         replaced: Option<u64>,
-    ) -> Self {
+    ) -> Result<Self> {
         let mut head = head.clone();
         head.marks.retain(|shard, _| restore.shards.contains(shard));
-        Self {
+        Ok(Self {
             writer,
             head: Arc::new(head),
             restore,
             replaced,
             loader: Loader::new(&writer.core),
+            records: RecordLoad::new(writer.core.serving()?.eventual.exchange.clone()),
             loaded: Mutex::new(restore.after.clone()),
-        }
+        })
     }
 
     async fn run(&self) -> Result<()> {
@@ -489,7 +491,7 @@ impl<'a> Load<'a> {
                 logged.extend_from_slice(items);
                 continue;
             };
-            self.write(topology, std::mem::take(&mut logged)).await?;
+            self.write(std::mem::take(&mut logged)).await?;
             for item in items {
                 let Content::Value { bytes, expires } = &item.content else {
                     return Err(Error::corrupt(
@@ -500,7 +502,7 @@ impl<'a> Load<'a> {
                 last.clone_from(&item.key);
             }
         }
-        self.write(topology, logged).await
+        self.write(logged).await
     }
 
     /// The way for the shard that begins with these keys. In a cluster that runs, the owners may have other keys.
@@ -528,42 +530,28 @@ impl<'a> Load<'a> {
         Ok(())
     }
 
-    /// Writes keys to the logs of their owners, and counts them as loaded. A cluster that runs merges eventual records
-    /// with those of the survivors.
-    async fn write(&self, topology: &Topology, items: Vec<Item>) -> Result<()> {
+    /// Writes keys to the logs of their owners, and counts them as loaded.
+    async fn write(&self, items: Vec<Item>) -> Result<()> {
         let Some(last) = items.last().map(|last| (last.shard, last.key.clone())) else {
             return Ok(());
         };
         let mut values = Vec::new();
-        let mut records: Vec<(ShardId, Vec<ArchivedRecord>)> = Vec::new();
+        let mut records = Vec::new();
         for item in items {
-            let (Content::Record(record), false) = (&item.content, topology.opening) else {
-                values.push(item);
-                continue;
-            };
-            let archived = ArchivedRecord {
-                is_inherited: item.generation != Some(self.head.generation),
-                key: item.key,
-                record: record.clone(),
-            };
-            match records.last_mut() {
-                Some((shard, of_shard)) if *shard == item.shard => of_shard.push(archived),
-                _ => records.push((item.shard, vec![archived])),
+            match item.content {
+                Content::Value { .. } => values.push(item),
+                Content::Record(record) => records.push(ArchivedRecord {
+                    bucket: item.shard.bucket,
+                    key: item.key,
+                    record,
+                }),
             }
         }
-        for (shard, records) in &records {
-            self.loader.check_lease()?;
-            self.writer
-                .core
-                .serving()?
-                .eventual
-                .exchange
-                .load(*shard, records)
-                .await?;
-        }
-
-        self.loader
-            .store()
+        self.records
+            .add(records, &|| self.loader.check_lease())
+            .await?;
+        let store = self.loader.store(values.iter().map(Item::byte_len).sum());
+        store
             .load_archived(&self.head.buckets, values)
             .await
             .map_err(with_slow_link_advice)?;

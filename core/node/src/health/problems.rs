@@ -82,11 +82,13 @@ pub(crate) enum ProblemKind {
     TwoClusters,
     /// A member sends gossip, but answers no requests of this node.
     MemberUnreachable,
+    /// Records of eventual buckets are refused, because they travel too long.
+    LinkSlow,
 }
 
 impl ProblemKind {
     /// All kinds.
-    pub(super) const ALL: [Self; 16] = [
+    pub(super) const ALL: [Self; 17] = [
         Self::DiskFull,
         Self::MemoryLow,
         Self::DiskFailing,
@@ -103,6 +105,7 @@ impl ProblemKind {
         Self::DiskDamaged,
         Self::TwoClusters,
         Self::MemberUnreachable,
+        Self::LinkSlow,
     ];
 
     /// The name in metrics and events.
@@ -124,6 +127,7 @@ impl ProblemKind {
             Self::DiskDamaged => "disk_damaged",
             Self::TwoClusters => "two_clusters",
             Self::MemberUnreachable => "member_unreachable",
+            Self::LinkSlow => "link_slow",
         }
     }
 
@@ -228,6 +232,11 @@ impl ProblemMonitor {
             self.add_common(&topology, &mut found);
             if let Some(text) = self.unreachable_member(&topology) {
                 found.insert(ProblemKind::MemberUnreachable, text);
+            }
+            if let Some(serving) = self.serving.get()
+                && let Some(error) = serving.eventual.slow_link(&topology)
+            {
+                found.insert(ProblemKind::LinkSlow, error.message().to_owned());
             }
             let lag = self
                 .serving

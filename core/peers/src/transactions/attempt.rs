@@ -72,7 +72,12 @@ impl<'a> Sending<'a> {
             ));
             changed = changed.max(self.topology.changed_for(transaction.partition, bucket));
         }
-        let deadline = if request.is_long_poll() {
+        // A load has large values and much time. Another attempt would only wait behind this one on a slow link.
+        let is_load = self.topology.is_loading_any()
+            && senders
+                .iter()
+                .all(|(partition, _)| self.topology.is_loading(request.shard(*partition)));
+        let deadline = if request.is_long_poll() || is_load {
             request.deadline
         } else {
             request.deadline.min(limit)

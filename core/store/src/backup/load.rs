@@ -18,7 +18,7 @@ use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_commands::collections::Pages;
 use ringkeep_commands::{Call, Command, Reply, is_inner_key, pack};
 use ringkeep_peers::{BATCH_CALLS_MAX, Caller};
-use ringkeep_ring::{BucketSettings, Kind, Resolver};
+use ringkeep_ring::{BucketSettings, Kind};
 
 /// The transactions that one shard gets at a time. They share the writes of its replicas.
 const TRANSACTIONS_MAX: usize = 8;
@@ -26,8 +26,8 @@ const TRANSACTIONS_MAX: usize = 8;
 const FREED_PAGES_MAX: u64 = 64;
 
 impl Store {
-    /// Writes keys of an archive with these buckets to the buckets of the same names. Strong records are loaded
-    /// exactly, and of eventual ones the visible values. It can be repeated. Only for the crates of Ringkeep.
+    /// Writes strong records of an archive with these buckets to the buckets of the same names. It can be repeated.
+    /// Only for the crates of Ringkeep.
     #[doc(hidden)]
     #[must_use]
     pub fn load_archived(
@@ -46,12 +46,7 @@ impl Store {
             )?;
             for (settings, items) in by_bucket(&buckets, &items)? {
                 let bucket = &store.bucket(&settings.name);
-                match settings.kind {
-                    Kind::Strong => load_strong(&store, bucket, items).await?,
-                    Kind::Eventual => {
-                        load_eventual(&store, bucket, settings.resolver, items).await?;
-                    }
-                }
+                load_strong(&store, bucket, items).await?;
             }
             Ok(())
         })
@@ -78,24 +73,6 @@ pub(super) fn key_lanes<T>(keys: &[T]) -> std::slice::Chunks<'_, T> {
 /// The same for calls. Most are for the same shard, to which `run_each` sends one transaction after the other.
 pub(super) fn call_lanes(calls: &[Call]) -> std::slice::Chunks<'_, Call> {
     calls.chunks(calls.len().div_ceil(TRANSACTIONS_MAX).max(BATCH_CALLS_MAX))
-}
-
-async fn load_eventual(
-    store: &Store,
-    bucket: &Bucket,
-    resolver: Resolver,
-    items: &[Item],
-) -> Result<()> {
-    let mut lanes = Vec::new();
-    for lane in key_lanes(items) {
-        lanes.push(async move {
-            for item in lane {
-                retry(store, || replace(bucket, resolver, item)).await?;
-            }
-            Result::Ok(())
-        });
-    }
-    try_join_all(lanes).await.map(drop)
 }
 
 async fn load_strong(store: &Store, bucket: &Bucket, items: &[Item]) -> Result<()> {
@@ -162,20 +139,6 @@ pub(super) async fn run_each(store: &Store, bucket: &Bucket, calls: &[Call]) -> 
         .into_iter()
         .map(|result| result.map(|(reply, _)| reply))
         .collect()
-}
-
-/// Writes the values of a key to an eventual bucket, in place of those that it has.
-async fn replace(bucket: &Bucket, resolver: Resolver, item: &Item) -> Result<()> {
-    let Item { key, values, .. } = item;
-    let context = if resolver == Resolver::Lww && values.len() == 1 {
-        None
-    } else {
-        Some(read(bucket, key).await?.context)
-    };
-    for value in values {
-        put(bucket, key, value, context.as_ref()).await?;
-    }
-    Ok(())
 }
 
 pub(super) async fn read(bucket: &Bucket, key: &Bytes) -> Result<Entry> {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::Store;
 use crate::entry::Value;
@@ -11,15 +10,14 @@ use ringkeep_archive::{Archive, Content, Point, Reader};
 use ringkeep_base::dates::{rfc3339, rfc3339_ms};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::inner;
-use ringkeep_causality::{Record, Sibling};
+use ringkeep_causality::Sibling;
+use ringkeep_causality::limits::take_excess;
 use ringkeep_commands::Inner;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Kind, Resolver, RestoreOptions};
 
 /// Bytes of the source that are loaded at a time.
 const CHUNK_BYTES: usize = 2 << 20;
-/// The most bytes that a record needs for a sibling, apart from its value.
-const SIBLING_BYTES: usize = 64;
 
 /// A key with its values, oldest first.
 pub(super) struct Item {
@@ -171,11 +169,29 @@ pub(super) fn decode(
                 .ok_or_else(no_bucket)?;
         }
         let settings = buckets.get(bucket).ok_or_else(no_bucket)?;
-        let mut values = match (settings.kind, item.content) {
+        let values = match (settings.kind, item.content) {
             (Kind::Strong, Content::Value { bytes, expires }) => vec![Value { bytes, expires }],
             (Kind::Eventual, Content::Record(encoded)) => {
-                let record = ringkeep_causality::decode(&encoded)?;
-                live_values(&record, settings.resolver, now_ms)
+                let mut record = ringkeep_causality::decode(&encoded)?;
+                if settings.resolver == Resolver::Lww && record.shown(now_ms).is_none() {
+                    continue;
+                }
+                record.siblings.retain(|sibling| sibling.is_live(now_ms));
+                for (key, sibling) in take_excess(&item.key, &mut record, record_bytes_max) {
+                    if settings.resolver == Resolver::Siblings {
+                        tracing::warn!(
+                            bucket = settings.name,
+                            "the siblings of a key exceed limits.record_bytes, so one of them is restored as {key:?}"
+                        );
+                        items.push(Item {
+                            shard: item.shard,
+                            bucket,
+                            key,
+                            values: live_values(&[sibling], now_ms),
+                        });
+                    }
+                }
+                live_values(&record.siblings, now_ms)
             }
             _ => {
                 return Err(Error::corrupt(format!(
@@ -185,16 +201,6 @@ pub(super) fn decode(
                 )));
             }
         };
-        for value in take_excess(&mut values, record_bytes_max) {
-            if settings.resolver == Resolver::Siblings {
-                items.push(Item {
-                    shard: item.shard,
-                    bucket,
-                    key: key_of_excess(&settings.name, &item.key, &value),
-                    values: vec![value],
-                });
-            }
-        }
         if !values.is_empty() {
             items.push(Item {
                 shard: item.shard,
@@ -209,50 +215,23 @@ pub(super) fn decode(
     Ok(items)
 }
 
-/// Concurrent writes can exceed the size of a record, but puts cannot. This takes the oldest siblings that do not fit.
-fn take_excess(values: &mut Vec<Value>, bytes_max: usize) -> Vec<Value> {
-    let mut bytes = 0;
-    let fits = |value: &&Value| {
-        bytes += value.bytes.len() + SIBLING_BYTES;
-        bytes <= bytes_max
-    };
-    let fitting = values.iter().rev().take_while(fits).count().max(1);
-    values
-        .drain(..values.len().saturating_sub(fitting))
-        .collect()
-}
-
-/// The name has a hash of the key and the value, so that it replaces no other value.
-fn key_of_excess(bucket: &str, key: &Bytes, value: &Value) -> Bytes {
-    let hash = xxh3_64_with_seed(&value.bytes, xxh3_64(key));
-    let start = key.slice(..key.len().min(inner::NAME_BYTES_MAX));
-    let own = Bytes::from([&start[..], format!("#sibling-{hash:016x}").as_bytes()].concat());
-    tracing::warn!(
-        bucket,
-        "the siblings of a key exceed limits.record_bytes, so one of them is restored as {own:?}"
-    );
-    own
-}
-
-/// The siblings of a key, oldest first. None if a `get` would find no value.
-fn live_values(record: &Record, resolver: Resolver, now_ms: u64) -> Vec<Value> {
+fn live_values(siblings: &[Sibling], now_ms: u64) -> Vec<Value> {
     let value = |sibling: &Sibling| {
         Some(Value {
             bytes: sibling.value(now_ms)?.clone(),
             expires: sibling.expires,
         })
     };
-    if resolver == Resolver::Lww && record.shown(now_ms).is_none() {
-        return Vec::new();
-    }
-    record.siblings.iter().filter_map(value).collect()
+    siblings.iter().filter_map(value).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use ringkeep_base::{Actor, BucketId, CopyNumber, Dot, NodeNumber, PartitionId, Time};
-    use ringkeep_causality::Payload;
+    use ringkeep_causality::limits::SIBLING_BYTES;
+    use ringkeep_causality::{Payload, Record};
+    use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
     const NOW_MS: u64 = 1_000;
 
@@ -274,7 +253,6 @@ mod tests {
             shard,
             key: key.into(),
             content,
-            generation: None,
         }
     }
 

@@ -152,10 +152,6 @@ fn half_a_table_does_not_count_as_damage_when_its_loader_is_lost() {
 #[test]
 fn a_load_and_a_join_end_although_each_page_takes_longer_than_a_request_may() {
     let is_loaded = is_loaded_despite(0, async |app| {
-        let slow = |seconds| LinkQuality {
-            delay_per_mb: SECOND * seconds,
-            ..LinkQuality::default()
-        };
         app.network.set_usual(slow(12));
         app.await_head("the load", &|head| head.restore.is_none())
             .await;
@@ -184,5 +180,91 @@ fn a_load_that_skips_lost_pages_is_caught() {
             wait_a_little(app).await;
             app.ruin(any_replica(app), PartitionId(0));
         })
+    });
+}
+
+fn slow(seconds_per_mb: u32) -> LinkQuality {
+    LinkQuality {
+        delay_per_mb: SECOND * seconds_per_mb,
+        ..LinkQuality::default()
+    }
+}
+
+#[test]
+fn large_values_of_eventual_buckets_and_caches_reach_all_owners_over_slow_links() {
+    on_all_threads(seeds(6, 100), |seed| {
+        let tune = |settings: &mut Settings| settings.partitions = PARTITIONS.into();
+        Deployment::run_archived(seed, 3, tune, async |app| {
+            app.journal.set_load(Load::Idle);
+            let buckets = [
+                BucketSettings::eventual("large events", Replicas::Count(3)),
+                BucketSettings {
+                    name: "cache".to_owned(),
+                    max_bytes: Some(1 << 30),
+                    ..BucketSettings::default()
+                },
+            ];
+            let value = vec![1; 4 << 20];
+            for bucket in &buckets {
+                app.oldest().create_bucket(bucket.clone()).await.unwrap();
+                for key in ["a", "b"] {
+                    app.oldest()
+                        .bucket(&bucket.name)
+                        .put(key, value.clone())
+                        .await
+                        .unwrap();
+                }
+            }
+            app.stop(&[0, 1, 2]).await;
+            app.network.set_usual(slow(2));
+            app.add_many(3).await;
+            app.await_head("the takeover", &|head| head.generation == 2)
+                .await;
+            if seed % 3 > 0 {
+                wait_a_little(app).await;
+                fail(app).await;
+            }
+            app.await_head("the load", &|head| head.restore.is_none())
+                .await;
+            app.network.set_usual(slow(0));
+            app.settle().await;
+            for replica in app.running() {
+                for (bucket, key) in buckets.iter().zip(["b", "a"]) {
+                    let own_replica = ReadOptions {
+                        consistency: Some(Consistency::One),
+                        ..ReadOptions::default()
+                    };
+                    let bucket = app.node(replica).bucket(&bucket.name);
+                    let found = bucket.get(key).options(own_replica).await.unwrap();
+                    assert!(found.is_some_and(|found| found == value), "seed {seed}");
+                }
+            }
+        });
+    });
+}
+
+#[test]
+fn the_status_names_a_link_that_is_too_slow_for_a_record() {
+    let tune = |settings: &mut Settings| settings.partitions = PARTITIONS.into();
+    Deployment::run_archived(0, 3, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        let events = BucketSettings::eventual("large events", Replicas::Count(3));
+        app.oldest().create_bucket(events).await.unwrap();
+        app.oldest()
+            .bucket("large events")
+            .put("a", vec![1; 4 << 20])
+            .await
+            .unwrap();
+        app.env.sleep(SECOND * 60).await;
+        app.network.set_usual(slow(10));
+        app.lose(&app.running()[..1]);
+        app.add_many(1).await;
+        let patience = app.env.deadline(SECOND * 900);
+        while !format!("{:?}", app.oldest().status().await).contains("limits.record_age_ms") {
+            assert!(!patience.passed());
+            app.env.sleep(SECOND).await;
+        }
+        app.network.set_usual(slow(0));
+        app.settle().await;
     });
 }
