@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use crate::generations::Generations;
 use ringkeep::{AdminOperation, Attached};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Error, Result};
-use ringkeep_host::Generations;
 use ringkeep_platform::sigterm;
 use ringkeep_store::Store;
 

@@ -1,7 +1,7 @@
 //! The Tokio runtime of the process: started on first use and never stopped. A forked child starts its own.
 
+use crate::generations::Generations;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_host::Generations;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::log;

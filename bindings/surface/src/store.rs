@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::generations::Generations;
 use ringkeep::{Attached, Client, Node, StoreSettings, Variables};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 use ringkeep_gateway::Ports;
-use ringkeep_host::Generations;
 use ringkeep_node::attached::OpenNode;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_store::{Store, remote};

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::generations::Generations;
 use ringkeep_base::Result;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::latch::Latch;
 use ringkeep_base::sync::Mutex;
-use ringkeep_host::Generations;
 use ringkeep_store::Store;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -9,10 +9,10 @@ use ringkeep::{Env, Error, ErrorKind, Node, Variables};
 use ringkeep_admin::Page;
 use ringkeep_base::dates::rfc3339_ms;
 use ringkeep_gateway::{Gateway, Ports};
-use ringkeep_host::log::{self, LogLevel, LogRecord};
 use ringkeep_platform::console::StopSignals;
 use ringkeep_platform::machine::raise_descriptor_limit;
 use ringkeep_store::ClusterEvent;
+use ringkeep_surface::log::{self, LogLevel, LogRecord};
 use serde_json::json;
 use tokio::runtime::Builder;
 

@@ -15,9 +15,9 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::current;
-use ringkeep_ring::{Kind, Topology};
 use ringkeep_ring::moves::{Report, Stage};
 use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::{Kind, Topology};
 use ringkeep_storage::{Batch, Engine};
 
 /// How often to check for work while the topology stays the same.

@@ -9,7 +9,7 @@ use crate::fork::pid;
 
 /// The values of this process and of those that it was forked from.
 #[derive(Debug)]
-pub struct Generations<T: 'static>(OnceLock<Box<Generation<T>>>);
+pub(crate) struct Generations<T: 'static>(OnceLock<Box<Generation<T>>>);
 
 #[derive(Debug)]
 struct Generation<T: 'static> {
@@ -29,12 +29,12 @@ impl<T> Default for Generations<T> {
 impl<T> Generations<T> {
     /// No process has a value yet.
     #[must_use]
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self(OnceLock::new())
     }
 
     /// Returns the value of this process, if it exists.
-    pub fn get(&self) -> Option<&T> {
+    pub(crate) fn get(&self) -> Option<&T> {
         let pid = pid();
         let mut slot = self;
         while let Some(generation) = slot.0.get() {
@@ -51,7 +51,7 @@ impl<T> Generations<T> {
     ///
     /// # Errors
     /// That of `make`.
-    pub fn get_or_make(&self, make: impl Fn() -> Result<T>, late: impl Fn(T)) -> Result<&T> {
+    pub(crate) fn get_or_make(&self, make: impl Fn() -> Result<T>, late: impl Fn(T)) -> Result<&T> {
         let pid = pid();
         let mut slot = self;
         loop {
