@@ -87,14 +87,6 @@ def test_optimistic_locking(client):
     assert runs == [100, 70] and client.mget("py:{bank}ada", "py:{bank}bob") == [b"60", b"10"]
 
 
-def test_a_strong_bucket_has_no_siblings(client):
-    client.set("py:s", "a")
-    context, values = client.execute_command("RINGKEEP.READ", "py:s")
-    assert values == [b"a"]
-    with pytest.raises(redis.ResponseError, match="eventual"):
-        client.execute_command("RINGKEEP.RESOLVE", "py:s", context, "b")
-
-
 def test_information_about_the_server(client):
     assert client.info()["redis_version"] and client.info("server")["tcp_port"] == int(PORT)
     assert client.config_get("save") == {"save": ""}

@@ -35,7 +35,7 @@ pub(crate) enum Run {
 type Function = fn(&mut Context<'_>, Args<'_>) -> Done;
 
 impl Command {
-    /// The same command in the crate `commands`. Only these exist in eventual buckets.
+    /// The same command in the crate `commands`.
     #[must_use]
     pub fn basic(&self) -> Option<Basic> {
         match self.run {

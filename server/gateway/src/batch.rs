@@ -56,13 +56,13 @@ impl Travel {
     fn of(command: &ringkeep_redis::Command, arguments: usize, rules: Rules) -> Option<Self> {
         let has_one_key =
             command.keys == Keys::First || command.keys == Keys::All && arguments == 2;
-        if has_one_key && rules.kind == Kind::Strong {
+        if has_one_key {
             return Some(Self::Together);
         }
         // The reply to a read of several keys may be large, so it is not kept beside others.
         let is_small_write =
             command.writes() && !rules.colocated && arguments <= ARGUMENTS_COMPARED_MAX;
-        let can_overlap = command.basic().is_some() && (has_one_key || is_small_write);
+        let can_overlap = command.basic().is_some() && is_small_write;
         can_overlap.then_some(Self::Separately)
     }
 }

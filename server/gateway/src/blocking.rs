@@ -34,7 +34,7 @@ pub(super) async fn run(
 ) -> Result<Option<Reply>> {
     let env = keyspace.env();
     let mut arguments = request.get(1..).unwrap_or_default().to_vec();
-    let colocated = keyspace.strong_rules(command.name).await?.colocated;
+    let colocated = keyspace.rules().await?.colocated;
     let count = command.keys.among(&arguments).count();
     let key = match shard_key(colocated, command.keys.among(&arguments)) {
         Ok(_) if count > KEYS_MAX => {

@@ -18,7 +18,7 @@ use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 use super::session::Session;
-use super::{channels, cluster, keys, scan, scripts, server_info, siblings, transaction};
+use super::{channels, cluster, keys, scan, scripts, server_info, transaction};
 
 /// A command.
 #[derive(Clone, Debug)]
@@ -181,8 +181,6 @@ static OWN: &[Command] = &[
     own("readonly", 1, Keys::None, Run::Now(Session::nothing), "cluster", "loading stale fast", "Does nothing: every node answers reads."),
     own("readwrite", 1, Keys::None, Run::Now(Session::nothing), "cluster", "loading stale fast", "Does nothing: every node accepts writes."),
     own("reset", 1, Keys::None, Run::Now(Session::reset), "connection", SESSION, "Resets the connection to its initial state."),
-    own("ringkeep.read", 2, Keys::First, Run::Store(siblings::read), "module", "readonly", "Returns all siblings of a key and their context."),
-    own("ringkeep.resolve", 4, Keys::First, Run::Store(siblings::resolve), "module", "write", "Replaces siblings by one value.").for_writers(),
     own("script", -2, Keys::None, Run::Alone(scripts::script), "scripting", "", "Loads scripts, and forgets them.").for_writers(),
     own("select", 2, Keys::None, Run::Now(Session::select), "connection", "loading stale fast", "Selects a database."),
     own("subscribe", -2, Keys::None, Run::Subscription(channels::subscribe), "pubsub", SUBSCRIPTION, "Subscribes to channels."),

@@ -15,7 +15,6 @@ use ringkeep_ring::hash::tag;
 use tokio_util::sync::CancellationToken;
 
 use super::command::{Running, argument, call_of};
-use super::eventual;
 use super::keyspace::{Keyspace, Rules};
 use super::reply::Reply;
 use super::request::Request;
@@ -43,7 +42,7 @@ pub(super) async fn run_request(
         return run_call(bucket, Cow::Owned(call_of(command, &mut request, resp3))).await;
     }
     let arguments = request.get(1..).unwrap_or_default();
-    let rules = bucket.strong_rules(command.name).await?;
+    let rules = bucket.rules().await?;
     let call = match shard_key(rules.colocated, command.keys.among(arguments)) {
         Ok(key) => command.call(key, arguments, resp3, None),
         Err(refusal) => return Ok(refusal),
@@ -166,30 +165,18 @@ pub(super) fn copy<'a>(
 
 /// Runs a command on one shard.
 async fn run(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<Reply> {
-    match bucket.rules().await? {
-        Rules {
-            kind: Kind::Strong, ..
-        } => Ok(bucket
-            .run([call.into_owned()].into())
-            .await?
-            .pop()
-            .unwrap_or(Reply::Null)),
-        Rules { ttl_ms, .. } => {
-            let call = &*call;
-            let run = |limited| async move {
-                let mut reply = eventual::run(&limited, call, ttl_ms).await?;
-                reply.detach();
-                Ok(reply)
-            };
-            Box::pin(bucket.reply_in_room(Expected::Replies(1), run)).await
-        }
-    }
+    bucket.rules().await?;
+    Ok(bucket
+        .run([call.into_owned()].into())
+        .await?
+        .pop()
+        .unwrap_or(Reply::Null))
 }
 
 /// Runs a command on keys that may lie on different nodes, for each by itself. Combines the replies.
 async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
     let mut remaining = call.for_each_key();
-    let is_strong = bucket.rules().await?.kind == Kind::Strong;
+    bucket.rules().await?;
     let mut values = Vec::new();
     let mut bytes = 0;
     let mut count = 0;
@@ -215,11 +202,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
         };
         let calls = Calls::from(calls);
         // `None` marks a call that has not run yet. `finish` runs it by itself.
-        let done = if is_strong {
-            bucket.run_together(&calls).await
-        } else {
-            vec![None; calls.len()]
-        };
+        let done = bucket.run_together(&calls).await;
         // Only a count of 0 shows that a write has changed nothing.
         let has_effect = |done: &Result<Reply>| {
             done.as_ref()

@@ -26,8 +26,6 @@ const BUCKET_SCRIPTS: &str = "redis-scripts";
 /// The properties of a bucket that decide how its commands run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
-    pub(super) kind: Kind,
-    pub(super) ttl_ms: Option<u64>,
     pub(super) colocated: bool,
 }
 
@@ -264,25 +262,19 @@ impl Keyspace {
         self.node.store().driver().settings()
     }
 
-    /// The rules of the bucket, if this node knows it. A strong one can have collections, so the cluster must also
+    /// The rules of the bucket, if this node knows it as a strong one. It can have collections, so the cluster must also
     /// have recorded its Redis port. Until then, a `put` would overwrite them.
     pub(super) fn known_rules(&self) -> Option<Rules> {
         let topology = self.node.store().topology()?;
-        let &BucketSettings {
-            kind,
-            ttl_ms,
-            colocated,
-            ..
-        } = topology.bucket_named(self.name())?;
-        (topology.uses_redis || kind == Kind::Eventual).then_some(Rules {
-            kind,
-            ttl_ms,
-            colocated,
+        let bucket = topology.bucket_named(self.name())?;
+        (topology.uses_redis && bucket.kind == Kind::Strong).then_some(Rules {
+            colocated: bucket.colocated,
         })
     }
 
     /// Like `known_rules`, but asks the other members. `None` if the bucket does not exist.
     pub(super) async fn fetch_rules(&self) -> Result<Option<Rules>> {
+        self.check_not_eventual()?;
         // A read of any key makes this node learn of the bucket. Its result does not matter.
         if self.known_rules().is_none()
             && let Err(error) = self.read("?").await
@@ -292,9 +284,24 @@ impl Keyspace {
             return Err(error);
         }
         if self.known_rules().is_none() {
+            self.check_not_eventual()?;
             self.node.require_redis().await?;
         }
         Ok(self.known_rules())
+    }
+
+    fn check_not_eventual(&self) -> Result<()> {
+        let name = self.name();
+        let kind = self
+            .node
+            .store()
+            .topology()
+            .and_then(|known| Some(known.bucket_named(name)?.kind));
+        if kind == Some(Kind::Eventual) {
+            let text = format!("the bucket {name:?} is eventual: set redis.bucket to a strong one");
+            return Err(Error::invalid(text));
+        }
+        Ok(())
     }
 
     /// Like `known_rules`, but waits until this node knows the bucket. Creates it if it is one of the port's own.
@@ -342,25 +349,6 @@ impl Keyspace {
         self.fetch_rules()
             .await?
             .ok_or_else(|| created.err().unwrap_or_else(missing))
-    }
-
-    /// Like `rules`, but fails for an eventual bucket, which lacks this command.
-    pub(super) async fn strong_rules(&self, command: &str) -> Result<Rules> {
-        match self.rules().await? {
-            Rules {
-                kind: Kind::Eventual,
-                ..
-            } => Err(self.needs_strong(&command.to_uppercase())),
-            rules => Ok(rules),
-        }
-    }
-
-    /// The error for a command that eventual buckets do not have.
-    pub(super) fn needs_strong(&self, what: &str) -> Error {
-        Error::invalid(format!(
-            "{what} needs a strong bucket; the bucket {:?} is eventual",
-            self.name()
-        ))
     }
 }
 

@@ -5,8 +5,7 @@
 //! modules beside it implement them. `gateway` accepts clients. `connection` runs the commands of one, a `batch` at a
 //! time, and `socket` moves its bytes.
 //!
-//! Commands on keys come from the table of the crate `redis`. `keys` sends them to the leaders of a strong bucket, and
-//! `eventual` runs those on strings here for an eventual one.
+//! Commands on keys come from the table of the crate `redis`. `keys` sends them to the leaders of a strong bucket.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
@@ -19,7 +18,6 @@ mod cluster;
 pub mod command;
 mod connection;
 mod cursors;
-mod eventual;
 mod gateway;
 mod help;
 mod keys;
@@ -31,7 +29,6 @@ mod scan;
 mod scripts;
 mod server_info;
 pub mod session;
-mod siblings;
 mod socket;
 mod transaction;
 

@@ -202,7 +202,7 @@ pub(super) fn eval<'a>(
     let run = async move {
         let keys =
             ringkeep_commands::Keys::LaterCounted.among(request.get(1..).unwrap_or_default());
-        let key = shard_key(keyspace.strong_rules("EVAL").await?.colocated, keys)?;
+        let key = shard_key(keyspace.rules().await?.colocated, keys)?;
         prepare(session, keyspace, request).await?;
         let reply = keyspace
             .run([call(session, request, key)?].into())

@@ -205,7 +205,7 @@ pub(super) fn multi<'a>(
         if session.transaction.queue.is_some() {
             return Reply::error("MULTI calls can not be nested");
         }
-        let (state, colocated, reply) = match keyspace.strong_rules("MULTI").await {
+        let (state, colocated, reply) = match keyspace.rules().await {
             Ok(rules) => (State::Open, rules.colocated, Reply::Ok),
             Err(error) => (State::Refused, false, Reply::from(error)),
         };
@@ -258,7 +258,7 @@ async fn watch_all(
     let Transaction {
         watched, charges, ..
     } = transaction;
-    let colocated = keyspace.strong_rules("WATCH").await?.colocated;
+    let colocated = keyspace.rules().await?.colocated;
     let keys = request.get(1..).unwrap_or_default();
     if let Err(refusal) = shard_key(colocated, watched.keys().take(1).chain(keys)) {
         return Ok(refusal);

@@ -283,7 +283,7 @@ async fn attack(size: usize, each: bool) {
     };
     for _ in 0..variable("RINGKEEP_ROUNDS", mixed_rounds) {
         rounds.push(
-            [Port::Wire, Port::Redis, Port::Http, Port::EventualRedis]
+            [Port::Wire, Port::Redis, Port::Http]
                 .map(|port| generator.mixed_attack(port))
                 .into(),
         );

@@ -155,20 +155,14 @@ fn serve() {
         room_wait_max: Duration::from_millis(200),
         ..GatewaySettings::new("127.0.0.1:0")
     };
-    let eventual = GatewaySettings {
-        bucket: Some("eventual".to_owned()),
-        ..redis.clone()
-    };
-    let eventual = runtime.block_on(Gateway::open(&node, eventual)).unwrap();
     let gateway = runtime.block_on(Gateway::open(&node, redis)).unwrap();
     let page = page.unwrap();
 
     println!(
-        "{MARK}{} {} {} {}",
+        "{MARK}{} {} {}",
         node.address().unwrap(),
         gateway.address(),
-        page.address(),
-        eventual.address()
+        page.address()
     );
     for line in std::io::stdin().lines() {
         if line.unwrap() == "compact" {

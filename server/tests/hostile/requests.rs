@@ -47,8 +47,6 @@ pub(crate) enum Port {
     Wire,
     Redis,
     Http,
-    /// A second gateway, for the eventual bucket.
-    EventualRedis,
 }
 
 /// The commands of the Redis port are attacked in two groups, because the second one needs other data.
@@ -429,7 +427,7 @@ impl Generator {
                 // A reader's other requests are only refused, so they need no long attack.
                 let reads = match port {
                     Port::Wire => self.frames[index].0.is_coordinated(),
-                    Port::Redis | Port::EventualRedis => !COMMANDS[self.commands[index]].writes,
+                    Port::Redis => !COMMANDS[self.commands[index]].writes,
                     Port::Http => matches!(ROUTES[index].right, Right::Watch | Right::Read),
                 };
                 let attack = self.attack(
@@ -450,7 +448,7 @@ impl Generator {
     pub(crate) fn mixed_attack(&self, port: Port) -> Attack {
         let reads = |index: &usize| match port {
             Port::Wire => self.frames[*index].0.is_coordinated() || self.below(8) == 0,
-            Port::Redis | Port::EventualRedis => !COMMANDS[self.commands[*index]].writes,
+            Port::Redis => !COMMANDS[self.commands[*index]].writes,
             Port::Http => true,
         };
         let chosen = std::iter::repeat_with(|| self.below(self.entries(port)))
@@ -514,7 +512,6 @@ impl Generator {
         };
         let scans = ["", "medium", "{a}1", "{a}3"]
             .map(|after| [scan("default", after), scan("eventual", after)]);
-        let siblings = SIBLING_KEYS.map(|key| command(&["RINGKEEP.READ", key]));
         let open = [
             command(&["MULTI"]),
             command(&[&b"ECHO"[..], &self.filler[..4 << 20]]),
@@ -523,11 +520,6 @@ impl Generator {
         for (port, messages) in [
             (Port::Wire, &SIBLING_KEYS.map(read)[..]),
             (Port::Wire, scans.as_flattened()),
-            (Port::EventualRedis, &siblings),
-            (
-                Port::EventualRedis,
-                &[command(&["SCAN", "0", "COUNT", "10000"])],
-            ),
         ] {
             let input = Attack {
                 messages: open.to_vec(),
@@ -540,14 +532,12 @@ impl Generator {
         }
         // The value of this key is tiny, but lies in one block with a large one.
         let before_large = command(&["TYPE", &format!("{{a}}{:04000}", 299)]);
-        for port in [Port::EventualRedis, Port::Redis] {
-            let messages = repeated(before_large.clone(), 2_000);
-            rounds.push(vec![Attack {
-                messages,
-                connections: 1,
-                ..attack(port, &open, true)
-            }]);
-        }
+        let messages = repeated(before_large, 2_000);
+        rounds.push(vec![Attack {
+            messages,
+            connections: 1,
+            ..attack(Port::Redis, &open, true)
+        }]);
         // Each waiting scan has a position in each partition.
         for bucket in ["default", "eventual"] {
             let messages = repeated(scan(bucket, &"z".repeat(4_000)), 300);
@@ -708,7 +698,7 @@ impl Generator {
         let connections = |port| match port {
             Port::Wire => 2,
             Port::Http => 100,
-            Port::Redis | Port::EventualRedis => 30,
+            Port::Redis => 30,
         };
         attacks
             .map(|(port, messages)| Attack {

@@ -1,4 +1,4 @@
-//! Tests the Redis gateway with real nodes: order of replies, siblings, several nodes, hostile clients and
+//! Tests the Redis gateway with real nodes: order of replies, several nodes, hostile clients and
 //! shutdown. `tests/program/clients.rs` tests it with real Redis clients.
 
 use std::cell::Cell;
@@ -121,8 +121,7 @@ async fn pipelined_commands_of_one_key_run_and_reply_in_order() {
 async fn pipelined_commands_that_share_no_transaction_keep_the_order_of_their_keys() {
     let cluster = super::three().await;
     let node = cluster.node(1).unwrap();
-    let carts = BucketSettings::eventual("carts", Replicas::Count(3));
-    node.create_bucket(carts).await.unwrap();
+
     let mut asked = String::new();
     let mut expected = String::new();
     for number in 100..200 {
@@ -134,55 +133,9 @@ async fn pipelined_commands_that_share_no_transaction_keep_the_order_of_their_ke
         ));
         expected.push_str(&format!("+OK\r\n+OK\r\n$3\r\n{number}\r\n:2\r\n$-1\r\n"));
     }
-    for bucket in ["default", "carts"] {
-        let settings = GatewaySettings {
-            bucket: Some(bucket.to_owned()),
-            ..sharded()
-        };
-        let gateway = Gateway::open(&node, settings).await.unwrap();
-        Talk::to(&gateway).await.ask(&asked, &expected).await;
-    }
+    let gateway = gateway(&node).await;
+    Talk::to(&gateway).await.ask(&asked, &expected).await;
     cluster.close().await.unwrap();
-}
-
-#[tokio::test]
-async fn siblings_are_shown_and_resolved_with_their_context() {
-    let node = alone().await;
-    let bucket_settings = BucketSettings {
-        resolver: Resolver::Siblings,
-        ..BucketSettings::eventual("carts", Replicas::Count(3))
-    };
-    node.create_bucket(bucket_settings).await.unwrap();
-    let settings = GatewaySettings {
-        bucket: Some("carts".to_owned()),
-        ..sharded()
-    };
-    let gateway = Gateway::open(&node, settings).await.unwrap();
-    let mut talk = Talk::to(&gateway).await;
-    talk.ask("SET k a\r\nSET k b\r\n", "+OK\r\n+OK\r\n").await;
-    talk.ask("GET k\r\n", "-CONFLICT the key has 2 live siblings")
-        .await;
-    let entry = node.bucket("carts").read("k").await.unwrap();
-    let context = entry.context().to_bytes();
-    let mut resolve = format!(
-        "*4\r\n$16\r\nringkeep.resolve\r\n$1\r\nk\r\n${}\r\n",
-        context.len()
-    )
-    .into_bytes();
-    resolve.extend_from_slice(&context);
-    resolve.extend_from_slice(b"\r\n$2\r\nab\r\n");
-    let mut other = Talk::to(&gateway).await;
-    other.send("RINGKEEP.READ k\r\n").await;
-    let mut shown = format!("*2\r\n${}\r\n", context.len()).into_bytes();
-    shown.extend_from_slice(&context);
-    shown.extend_from_slice(b"\r\n*2\r\n$1\r\na\r\n$1\r\nb\r\n");
-    let mut heard = vec![0; shown.len()];
-    other.0.read_exact(&mut heard).await.unwrap();
-    assert_eq!(heard, shown);
-    other.0.write_all(&resolve).await.unwrap();
-    other.hear("+OK\r\n").await;
-    other.ask("GET k\r\n", "$2\r\nab\r\n").await;
-    other.ask("RINGKEEP.RESOLVE k forged x\r\n", "-ERR ").await;
 }
 
 #[tokio::test]

@@ -320,48 +320,45 @@ async fn values_that_exceed_their_first_room_arrive_at_every_port_of_small_nodes
     let large = "v".repeat(8 << 20);
     let medium = "m".repeat(100_000);
     let keys: Vec<_> = (0..30).map(|number| format!("k{number}")).collect();
-    for kind in [Kind::Strong, Kind::Eventual] {
-        let mut settings = Settings {
-            kind,
-            memory_bytes: 64 << 20,
-            partitions: 8,
-            timeout_ms: 120_000,
-            ..Settings::default()
-        };
-        settings.timeouts.connect_ms = 60_000;
-        settings.timeouts.peer_ms = 60_000;
-        let options = ClusterOptions {
-            size: 4,
-            n: 3,
-            path: None,
-            settings,
-        };
-        let cluster = Cluster::start(options).await.unwrap();
-        let client = cluster.client().await.unwrap();
-        let db = client.default_bucket();
-        db.put("large", large.clone()).await.unwrap();
-        for key in &keys {
-            db.put(key.clone(), medium.clone()).await.unwrap();
-        }
-        let mut buckets = vec![db];
-        for node in cluster.nodes().into_iter().flatten() {
-            buckets.push(node.default_bucket());
-            let gateway = super::gateway::gateway(&node).await;
-            let mut talk = Talk::to(&gateway).await;
-            let reply = format!("${}\r\n{large}\r\n", large.len());
-            talk.ask("GET large\r\n", &reply).await;
-            let values = format!("$100000\r\n{medium}\r\n").repeat(keys.len());
-            let mget = format!("MGET {}\r\n", keys.join(" "));
-            talk.ask(&mget, &format!("*30\r\n{values}")).await;
-            let gets: String = keys.iter().map(|key| format!("GET {key}\r\n")).collect();
-            talk.ask(&gets, &values).await;
-            talk.ask("DBSIZE\r\n", ":31\r\n").await;
-        }
-        for bucket in buckets {
-            assert_eq!(bucket.get("large").await.unwrap().unwrap().len(), 8 << 20);
-            for value in bucket.get_many(keys.clone()).await {
-                assert_eq!(value.unwrap().unwrap().len(), medium.len());
-            }
+    let mut settings = Settings {
+        memory_bytes: 64 << 20,
+        partitions: 8,
+        timeout_ms: 120_000,
+        ..Settings::default()
+    };
+    settings.timeouts.connect_ms = 60_000;
+    settings.timeouts.peer_ms = 60_000;
+    let options = ClusterOptions {
+        size: 4,
+        n: 3,
+        path: None,
+        settings,
+    };
+    let cluster = Cluster::start(options).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let db = client.default_bucket();
+    db.put("large", large.clone()).await.unwrap();
+    for key in &keys {
+        db.put(key.clone(), medium.clone()).await.unwrap();
+    }
+    let mut buckets = vec![db];
+    for node in cluster.nodes().into_iter().flatten() {
+        buckets.push(node.default_bucket());
+        let gateway = super::gateway::gateway(&node).await;
+        let mut talk = Talk::to(&gateway).await;
+        let reply = format!("${}\r\n{large}\r\n", large.len());
+        talk.ask("GET large\r\n", &reply).await;
+        let values = format!("$100000\r\n{medium}\r\n").repeat(keys.len());
+        let mget = format!("MGET {}\r\n", keys.join(" "));
+        talk.ask(&mget, &format!("*30\r\n{values}")).await;
+        let gets: String = keys.iter().map(|key| format!("GET {key}\r\n")).collect();
+        talk.ask(&gets, &values).await;
+        talk.ask("DBSIZE\r\n", ":31\r\n").await;
+    }
+    for bucket in buckets {
+        assert_eq!(bucket.get("large").await.unwrap().unwrap().len(), 8 << 20);
+        for value in bucket.get_many(keys.clone()).await {
+            assert_eq!(value.unwrap().unwrap().len(), medium.len());
         }
     }
 }

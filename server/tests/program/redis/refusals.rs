@@ -25,34 +25,35 @@ async fn eventual(node: &Node, settings: GatewaySettings) -> Gateway {
     .unwrap()
 }
 
-const MULTI: &str = "-ERR MULTI needs a strong bucket; the bucket \"carts\" is eventual\r\n";
+const EVENTUAL: &str =
+    "-ERR the bucket \"carts\" is eventual: set redis.bucket to a strong one\r\n";
 const REFUSED: &str =
     "-ERR not executed, because MULTI was refused. End the transaction with DISCARD\r\n";
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.\r\n";
 
 #[tokio::test]
 async fn no_command_of_a_transaction_is_carried_out() {
-    // In an eventual bucket, which has no transactions.
+    // The port refuses an eventual bucket.
     let node = alone().await;
     let gateway = eventual(&node, sharded()).await;
     let mut talk = Talk::to(&gateway).await;
     talk.ask(
         "MULTI\r\nSET k v\r\nEXEC\r\nGET k\r\n",
-        &format!("{MULTI}{REFUSED}{ABORTED}$-1\r\n"),
+        &format!("{EVENTUAL}{REFUSED}{ABORTED}{EVENTUAL}"),
     )
     .await;
     talk.ask(
         "multi\r\nSET k v\r\ndiscard\r\nGET k\r\n",
-        &format!("{MULTI}{REFUSED}+OK\r\n$-1\r\n"),
+        &format!("{EVENTUAL}{REFUSED}+OK\r\n{EVENTUAL}"),
     )
     .await;
     talk.ask(
         "MULTI\r\nRESET\r\nSET k v\r\n",
-        &format!("{MULTI}+RESET\r\n+OK\r\n"),
+        &format!("{EVENTUAL}+RESET\r\n{EVENTUAL}"),
     )
     .await;
     talk.send("MULTI\r\nQUIT\r\n").await;
-    assert_eq!(talk.rest().await, format!("{MULTI}+OK\r\n"));
+    assert_eq!(talk.rest().await, format!("{EVENTUAL}+OK\r\n"));
 }
 
 #[tokio::test]
@@ -80,12 +81,12 @@ async fn a_client_can_authenticate_after_a_refused_transaction() {
     // Without authentication, no transaction begins.
     talk.ask(
         "MULTI\r\nAUTH shop\r\nSET k v\r\n",
-        &format!("{unknown}+OK\r\n+OK\r\n"),
+        &format!("{unknown}+OK\r\n{EVENTUAL}"),
     )
     .await;
     talk.ask(
         "MULTI\r\nAUTH shop\r\nSET k w\r\n",
-        &format!("{MULTI}+OK\r\n{REFUSED}"),
+        &format!("{EVENTUAL}+OK\r\n{REFUSED}"),
     )
     .await;
 
@@ -102,47 +103,20 @@ async fn a_client_can_authenticate_after_a_refused_transaction() {
 }
 
 #[tokio::test]
-async fn an_eventual_bucket_refuses_updates_that_could_get_lost() {
+async fn an_eventual_bucket_refuses_all_commands_on_keys() {
     let node = alone().await;
     let gateway = eventual(&node, sharded()).await;
     let mut talk = Talk::to(&gateway).await;
-    for (command, name) in [
-        ("INCR k", "INCR"),
-        ("DECRBY k 2", "DECRBY"),
-        ("INCRBYFLOAT k 1", "INCRBYFLOAT"),
-        ("APPEND k x", "APPEND"),
-        ("SETRANGE k 1 x", "SETRANGE"),
-        ("SETNX k x", "SETNX"),
-        ("SET k x NX", "SET with NX or XX"),
-        ("WATCH k", "WATCH"),
+    for command in [
+        "SET k v",
+        "MGET a b",
+        "HSET k a b",
+        "WATCH k",
+        "SCAN 0",
+        "FLUSHDB",
     ] {
-        let refused =
-            format!("-ERR {name} needs a strong bucket; the bucket \"carts\" is eventual\r\n");
-        talk.ask(&format!("{command}\r\n"), &refused).await;
+        talk.ask(&format!("{command}\r\n"), EVENTUAL).await;
     }
-    let marked = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$15\r\n\xFFringkeep\x00\x9C\x4E\xD1\x27\xB8\r\n";
-    talk.0.write_all(marked).await.unwrap();
-    talk.ask(
-        "",
-        "-ERR the value begins with the mark of Ringkeep's collections: encode it\r\n",
-    )
-    .await;
-    // These read and then write.
-    talk.ask(
-        "SET k v GET\r\nGETSET k w\r\nEXPIRE k 100\r\n",
-        "$-1\r\n$1\r\nv\r\n:1\r\n",
-    )
-    .await;
-    talk.ask(
-        "SET k x KEEPTTL\r\nPERSIST k\r\nPERSIST k\r\n",
-        "+OK\r\n:1\r\n:0\r\n",
-    )
-    .await;
-    talk.ask(
-        "GETEX k EXAT 1\r\nGETDEL k\r\nDEL k\r\n",
-        "$1\r\nx\r\n$-1\r\n:0\r\n",
-    )
-    .await;
 }
 
 #[tokio::test]
