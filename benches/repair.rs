@@ -65,7 +65,7 @@ impl Ring {
             path,
             ..ClusterOptions::eventual()
         };
-        options.settings.repair.anti_entropy_interval_ms = 0;
+        options.settings.tuning.anti_entropy_interval_ms = 0;
         let cluster = Cluster::start(options).await.unwrap();
         cluster
             .node(0)

@@ -5,8 +5,8 @@ export interface RedisSettings {
   /** Listen address for Redis clients, such as `127.0.0.1:6379`. */
   listen?: string | undefined
   /**
-   * The only bucket that they use. Without it, their databases are the colocated buckets `redis0` to `redis15`, which
-   * are created on first use.
+   * The only, strong bucket that they use. Without it, their databases are the colocated buckets `redis0` to `redis15`,
+   * which are created on first use.
    */
   bucket?: string | undefined
   /** Encrypts their connections with the certificates in `tls`. */
@@ -17,40 +17,17 @@ export interface RedisSettings {
 export interface TimeoutSettings {
   /**
    * Time limit for the answer of another node. Long enough for a few slow disk reads. A shorter limit tries the next
-   * owner sooner.
+   * owner sooner. Connecting may take half as long, but at least a second.
    */
   peer_ms?: number | undefined
-  /** Time limit for connecting to another node. Links within a data centre need far less. */
-  connect_ms?: number | undefined
   /** How long `close` waits for running operations. Longer ones fail. With an archive, the default is 25 s. */
   close_ms?: number | undefined
-  /** Time between two rounds of gossip. A shorter time detects failed nodes sooner, and costs messages. */
-  gossip_interval_ms?: number | undefined
 }
 
-/** Limits of data, requests and clocks. A node refuses requests that exceed them. */
+/** Limits of data and connections. A node refuses requests that exceed them. */
 export interface LimitSettings {
-  /** Maximum size of a key. Nodes keep keys with pending hints in memory, so long keys cost more than long values. */
-  key_bytes?: number | undefined
   /** Maximum size of a value. Large values delay other requests on the same connection. */
   value_bytes?: number | undefined
-  /** Maximum size of a key's record with all siblings. Larger writes fail until the siblings are merged. */
-  record_bytes?: number | undefined
-  /**
-   * Maximum number of live siblings of a key. Further writes fail until they are merged, because each read returns all
-   * of them.
-   */
-  siblings?: number | undefined
-  /**
-   * Maximum number of entries in a version vector. A write that exceeds it removes the oldest ones, which saves space
-   * but can bring a replaced value back as a sibling.
-   */
-  version_vector_entries?: number | undefined
-  /**
-   * How far a member's clock may be from the others' before it counts as wrong. A lower limit finds wrong clocks
-   * sooner, but needs clocks that are well synchronised.
-   */
-  clock_skew_ms?: number | undefined
   /**
    * Maximum age of a record that another node sends, by the clock of the receiver. Older ones are rejected and read
    * again, so tombstones can be removed after this time. Must exceed all time limits between nodes plus the usual clock
@@ -58,76 +35,19 @@ export interface LimitSettings {
    */
   record_age_ms?: number | undefined
   /**
-   * Maximum number of requests of one connection that a node handles at once. Further requests fail as `Overloaded`,
-   * and clients retry them. The default keeps every core busy. A higher limit costs memory, but does not increase
-   * throughput.
+   * Maximum number of connections that a node accepts. Each needs a file descriptor and some memory. One address gets
+   * at most half of them.
    */
-  client_requests?: number | undefined
-  /** Maximum number of requests in flight on one connection. Further ones fail as `Overloaded`. */
-  requests_in_flight?: number | undefined
-  /** Maximum size of a message between nodes. Checked before memory is allocated for it. */
-  frame_bytes?: number | undefined
-  /** Maximum number of connections that a node accepts. Each needs a file descriptor and some memory. */
   connections?: number | undefined
-  /** Maximum number of connections from one address, so that one client cannot use up all of them. */
-  connections_per_address?: number | undefined
-  /**
-   * Maximum number of shards on each node. A strong bucket has one for each partition, or one in all if it is
-   * colocated. Each takes about 3 kB once it is used, so this node creates no bucket beyond the limit. 0 means as many
-   * as fit into an eighth of `memory_bytes`, and no limit if that is 0, too.
-   */
-  shards?: number | undefined
-  /**
-   * Maximum size of the data that this node stores for unavailable owners. Beyond it, the node rejects new sloppy
-   * writes. Enough for hours of writes to a node that is down.
-   */
-  fallback_bytes?: number | undefined
-}
-
-/**
- * How nodes repair replicas that lack writes. Within a data centre, repair needs no rate limit: it slows down by
- * itself while a node has requests.
- */
-export interface RepairSettings {
-  /**
-   * Maximum number of hinted records in flight to one owner. Records of one partition travel in batches of up to 128,
-   * and a batch above this limit travels alone.
-   */
-  handoff_in_flight_max?: number | undefined
-  /**
-   * Interval in which each replica is compared with every other owner's, in the background. It limits how long a
-   * replica can lack a write unnoticed. Equal replicas cost 20 bytes. 0 turns this off.
-   */
-  anti_entropy_interval_ms?: number | undefined
-  /**
-   * Maximum rate of hinted handoff to each other data centre, after compression. Comparing replicas there may use the
-   * same again. The default leaves room for other traffic on a gigabit link.
-   */
-  cross_dc_bytes_per_second_max?: number | undefined
 }
 
 /** How a node stores data on disk. */
 export interface StorageSettings {
   /**
-   * Time between two calls of fdatasync with `durability = "interval"`. A longer time means fewer disk writes, and more
-   * that a power failure can lose.
-   */
-  sync_interval_ms?: number | undefined
-  /**
    * Size at which the memtable, and the log behind it, are flushed to disk; at least 64 KiB are used. 0 means a
    * sixteenth of `memory_bytes`. Other shares do not shrink for a larger one.
    */
   memtable_bytes?: number | undefined
-  /**
-   * Size of the block cache, which all tables share. 0 means an eighth of `memory_bytes`. Other shares do not shrink
-   * for a larger one.
-   */
-  block_cache_bytes?: number | undefined
-  /**
-   * How far ahead clock times are reserved on disk, so that a restart never uses one twice. A longer time means fewer
-   * disk writes, and a clock that is further ahead after a crash.
-   */
-  clock_lease_ms?: number | undefined
 }
 
 /**
@@ -147,35 +67,55 @@ export interface TlsConfig {
 }
 
 /**
- * The settings of a node. Names are the same in a settings file, in the environment, on the command line and in every
- * language. Sizes are in bytes, and times in milliseconds.
+ * The settings of a node. Most applications need only the first eight. Sizes are in bytes, and times in milliseconds.
  */
 export interface Settings {
   /** Data directory. Without it, all data is kept in memory. */
   path?: string | undefined
-  /** Listen address, `host:port`. Port 0 selects a free port. Without it, the node is a cluster of one. */
-  listen?: string | undefined
-  /**
-   * Address that other nodes use to reach this one, if it differs from `listen`. A node that listens on all addresses
-   * takes the one from which it reaches its seeds.
-   */
-  advertise?: string | undefined
   /**
    * Addresses of members. Give all nodes the same list, including their own address, or one name for all of them: the
    * first nodes create the cluster, and later ones join it.
    */
   seeds?: string[] | undefined
   /**
-   * How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes that find a cluster
-   * join it without waiting for others. Failures never shrink a cluster of ephemeral members below this number or
-   * three, whichever is smaller.
+   * Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep secret` prints a new
+   * one. Everyone who has it has all rights. For a rotation, separate several by commas: the first is used, and all are
+   * accepted.
    */
-  expect?: number | undefined
+  secret?: string | undefined
   /**
    * This node may be replaced at any time by one with another address and an empty disk. It hands over its data when it
    * closes, is removed when it stays away, and joins again by itself.
    */
   ephemeral?: boolean | undefined
+  /**
+   * Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`, `gs://`, `az://` or
+   * `file:directory`. A new cluster loads it before it is ready. Each cluster needs its own prefix.
+   */
+  archive?: string | undefined
+  /** Listen address, `host:port`. Port 0 selects a free port. Without it, the node is a cluster of one. */
+  listen?: string | undefined
+  /**
+   * Memory of the node, for its cache, write buffers and requests. A node without a `path` also keeps its data in it,
+   * and refuses writes when it is full. 0 means a quarter of the memory of the machine or container, and with a `path`
+   * at most 512 MiB. Give it at least 64 MiB, and 16 times the largest value.
+   */
+  memory_bytes?: number | undefined
+  /**
+   * Address of the web page, metrics and JSON API, as `host:port`. In Rust, open the node with `ringkeep_admin::open`.
+   */
+  admin?: string | undefined
+  /**
+   * Address that other nodes use to reach this one, if it differs from `listen`. A node that listens on all addresses
+   * takes the one from which it reaches its seeds.
+   */
+  advertise?: string | undefined
+  /**
+   * How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes that find a cluster
+   * join it without waiting for others. Failures never shrink a cluster of ephemeral members below this number or
+   * three, whichever is smaller.
+   */
+  expect?: number | undefined
   /**
    * How long a majority of the voters must miss an ephemeral member before it is removed. A shorter time restores the
    * replicas sooner, but copies data after each long pause.
@@ -235,21 +175,6 @@ export interface Settings {
    * return old values; eventual ones can accept writes without a majority of the owners.
    */
   kind?: 'strong' | 'eventual' | undefined
-  /**
-   * Address of the web page, metrics and JSON API, as `host:port`. In Rust, open the node with `ringkeep_admin::open`.
-   */
-  admin?: string | undefined
-  /**
-   * Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep secret` prints a new
-   * one. Everyone who has it has all rights. For a rotation, separate several by commas: the first is used, and all are
-   * accepted.
-   */
-  secret?: string | undefined
-  /**
-   * Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`, `gs://`, `az://` or
-   * `file:directory`. A new cluster loads it before it is ready. Each cluster needs its own prefix.
-   */
-  archive?: string | undefined
   /** Encrypts the archive, in place of `secret`. Without the secret, nobody can read the archive. */
   archive_secret?: string | undefined
   /**
@@ -259,8 +184,6 @@ export interface Settings {
   archive_interval_ms?: number | undefined
   /** How far back in time the archive reaches. It stores all changes of this time, about three times. */
   archive_keep_ms?: number | undefined
-  /** The cluster reads all segments of its archive once within this time, and uploads damaged ones again. */
-  archive_scrub_ms?: number | undefined
   /**
    * Scales the waits before missing members are declared dead: 4/9 of it with evidence that their processes are gone,
    * and 40/3 of it without. A shorter time recovers sooner, but may replace members that only pause.
@@ -277,24 +200,14 @@ export interface Settings {
   insecure?: boolean | undefined
   /** Default time limit of an operation. Long enough for a failover, but still bearable for a person. */
   timeout_ms?: number | undefined
-  /** Operations that take at least this long are logged. 0 turns this off. */
-  slow_log_ms?: number | undefined
   /** Number of threads that serve requests. 0 means one per core; nodes in applications use at most four. */
   threads?: number | undefined
-  /**
-   * Memory of the node, for its cache, write buffers and requests. A node without a `path` also keeps its data in it,
-   * and refuses writes when it is full. 0 means a quarter of the memory of the machine or container, and with a `path`
-   * at most 512 MiB. Give it at least 64 MiB, and 16 times the largest value.
-   */
-  memory_bytes?: number | undefined
   /** TLS certificates. */
   tls?: TlsConfig | undefined
   /** Time limits between nodes. */
   timeouts?: TimeoutSettings | undefined
-  /** Limits of data, requests and clocks. */
+  /** Limits of data and connections. */
   limits?: LimitSettings | undefined
-  /** Repair of replicas. */
-  repair?: RepairSettings | undefined
   /** Data on disk. */
   storage?: StorageSettings | undefined
   /** The port for Redis clients. */

@@ -130,8 +130,8 @@ class RedisSettings(TypedDict, total=False):
     """The port for Redis clients. In Rust, open the node with `ringkeep_gateway::open`.
 
     - `listen`: Listen address for Redis clients, such as `127.0.0.1:6379`.
-    - `bucket`: The only bucket that they use. Without it, their databases are the colocated buckets `redis0` to
-      `redis15`, which are created on first use.
+    - `bucket`: The only, strong bucket that they use. Without it, their databases are the colocated buckets
+      `redis0` to `redis15`, which are created on first use.
     - `tls`: Encrypts their connections with the certificates in `tls`.
     """
 
@@ -144,106 +144,39 @@ class TimeoutSettings(TypedDict, total=False):
     """How long a node waits for others, and how often it contacts them.
 
     - `peer_ms`: Time limit for the answer of another node. Long enough for a few slow disk reads. A shorter
-      limit tries the next owner sooner.
-    - `connect_ms`: Time limit for connecting to another node. Links within a data centre need far less.
+      limit tries the next owner sooner. Connecting may take half as long, but at least a second.
     - `close_ms`: How long `close` waits for running operations. Longer ones fail. With an archive, the default
       is 25 s.
-    - `gossip_interval_ms`: Time between two rounds of gossip. A shorter time detects failed nodes sooner, and
-      costs messages.
     """
 
     peer_ms: int
-    connect_ms: int
     close_ms: int
-    gossip_interval_ms: int
 
 
 class LimitSettings(TypedDict, total=False):
-    """Limits of data, requests and clocks. A node refuses requests that exceed them.
+    """Limits of data and connections. A node refuses requests that exceed them.
 
-    - `key_bytes`: Maximum size of a key. Nodes keep keys with pending hints in memory, so long keys cost more
-      than long values.
     - `value_bytes`: Maximum size of a value. Large values delay other requests on the same connection.
-    - `record_bytes`: Maximum size of a key's record with all siblings. Larger writes fail until the siblings
-      are merged.
-    - `siblings`: Maximum number of live siblings of a key. Further writes fail until they are merged, because
-      each read returns all of them.
-    - `version_vector_entries`: Maximum number of entries in a version vector. A write that exceeds it removes
-      the oldest ones, which saves space but can bring a replaced value back as a sibling.
-    - `clock_skew_ms`: How far a member's clock may be from the others' before it counts as wrong. A lower limit
-      finds wrong clocks sooner, but needs clocks that are well synchronised.
     - `record_age_ms`: Maximum age of a record that another node sends, by the clock of the receiver. Older ones
       are rejected and read again, so tombstones can be removed after this time. Must exceed all time limits
       between nodes plus the usual clock error.
-    - `client_requests`: Maximum number of requests of one connection that a node handles at once. Further
-      requests fail as `Overloaded`, and clients retry them. The default keeps every core busy. A higher limit
-      costs memory, but does not increase throughput.
-    - `requests_in_flight`: Maximum number of requests in flight on one connection. Further ones fail as
-      `Overloaded`.
-    - `frame_bytes`: Maximum size of a message between nodes. Checked before memory is allocated for it.
     - `connections`: Maximum number of connections that a node accepts. Each needs a file descriptor and some
-      memory.
-    - `connections_per_address`: Maximum number of connections from one address, so that one client cannot use
-      up all of them.
-    - `shards`: Maximum number of shards on each node. A strong bucket has one for each partition, or one in all
-      if it is colocated. Each takes about 3 kB once it is used, so this node creates no bucket beyond the
-      limit. 0 means as many as fit into an eighth of `memory_bytes`, and no limit if that is 0, too.
-    - `fallback_bytes`: Maximum size of the data that this node stores for unavailable owners. Beyond it, the
-      node rejects new sloppy writes. Enough for hours of writes to a node that is down.
+      memory. One address gets at most half of them.
     """
 
-    key_bytes: int
     value_bytes: int
-    record_bytes: int
-    siblings: int
-    version_vector_entries: int
-    clock_skew_ms: int
     record_age_ms: int
-    client_requests: int
-    requests_in_flight: int
-    frame_bytes: int
     connections: int
-    connections_per_address: int
-    shards: int
-    fallback_bytes: int
-
-
-class RepairSettings(TypedDict, total=False):
-    """How nodes repair replicas that lack writes. Within a data centre, repair needs no rate limit: it slows
-    down by itself while a node has requests.
-
-    - `handoff_in_flight_max`: Maximum number of hinted records in flight to one owner. Records of one partition
-      travel in batches of up to 128, and a batch above this limit travels alone.
-    - `anti_entropy_interval_ms`: Interval in which each replica is compared with every other owner's, in the
-      background. It limits how long a replica can lack a write unnoticed. Equal replicas cost 20 bytes. 0 turns
-      this off.
-    - `cross_dc_bytes_per_second_max`: Maximum rate of hinted handoff to each other data centre, after
-      compression. Comparing replicas there may use the same again. The default leaves room for other traffic on
-      a gigabit link.
-    """
-
-    handoff_in_flight_max: int
-    anti_entropy_interval_ms: int
-    cross_dc_bytes_per_second_max: int
 
 
 class StorageSettings(TypedDict, total=False):
     """How a node stores data on disk.
 
-    - `sync_interval_ms`: Time between two calls of fdatasync with `durability = "interval"`. A longer time
-      means fewer disk writes, and more that a power failure can lose.
     - `memtable_bytes`: Size at which the memtable, and the log behind it, are flushed to disk; at least 64 KiB
       are used. 0 means a sixteenth of `memory_bytes`. Other shares do not shrink for a larger one.
-    - `block_cache_bytes`: Size of the block cache, which all tables share. 0 means an eighth of `memory_bytes`.
-      Other shares do not shrink for a larger one.
-    - `clock_lease_ms`: How far ahead clock times are reserved on disk, so that a restart never uses one twice.
-      A longer time means fewer disk writes, and a clock that is further ahead after a crash.
     """
 
-    sync_interval_ms: int
     memtable_bytes: int
-    block_cache_bytes: int
-    clock_lease_ms: int
 
 
 class TlsConfig(TypedDict, total=False):
@@ -265,14 +198,24 @@ class TlsConfig(TypedDict, total=False):
 
 
 class Settings(TypedDict, total=False):
-    """The settings of a node. Names are the same in a settings file, in the environment, on the command line
-    and in every language. Sizes are in bytes, and times in milliseconds.
+    """The settings of a node. Most applications need only the first eight. Sizes are in bytes, and times in
+    milliseconds.
 
+    - `secret`: Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep
+      secret` prints a new one. Everyone who has it has all rights. For a rotation, separate several by commas:
+      the first is used, and all are accepted.
+    - `ephemeral`: This node may be replaced at any time by one with another address and an empty disk. It hands
+      over its data when it closes, is removed when it stays away, and joins again by itself.
+    - `archive`: Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`,
+      `gs://`, `az://` or `file:directory`. A new cluster loads it before it is ready. Each cluster needs its
+      own prefix.
+    - `memory_bytes`: Memory of the node, for its cache, write buffers and requests. A node without a `path`
+      also keeps its data in it, and refuses writes when it is full. 0 means a quarter of the memory of the
+      machine or container, and with a `path` at most 512 MiB. Give it at least 64 MiB, and 16 times the largest
+      value.
     - `expect`: How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes
       that find a cluster join it without waiting for others. Failures never shrink a cluster of ephemeral
       members below this number or three, whichever is smaller.
-    - `ephemeral`: This node may be replaced at any time by one with another address and an empty disk. It hands
-      over its data when it closes, is removed when it stays away, and joins again by itself.
     - `remove_after_ms`: How long a majority of the voters must miss an ephemeral member before it is removed. A
       shorter time restores the replicas sooner, but copies data after each long pause.
     - `probation_ms`: How long a new ephemeral member runs before it owns data and votes. A release that crashes
@@ -283,20 +226,12 @@ class Settings(TypedDict, total=False):
       survive more failures, and need more disk space and traffic.
     - `kind`: Kind of the default bucket: `strong` or `eventual`. Only used when the cluster is created. Strong
       buckets never return old values; eventual ones can accept writes without a majority of the owners.
-    - `secret`: Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep
-      secret` prints a new one. Everyone who has it has all rights. For a rotation, separate several by commas:
-      the first is used, and all are accepted.
-    - `archive`: Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`,
-      `gs://`, `az://` or `file:directory`. A new cluster loads it before it is ready. Each cluster needs its
-      own prefix.
     - `archive_secret`: Encrypts the archive, in place of `secret`. Without the secret, nobody can read the
       archive.
     - `archive_interval_ms`: How often the changes of strong buckets are archived. Eventual buckets follow every
       sixth time. A shorter time loses less if all replicas are killed, and costs more requests.
     - `archive_keep_ms`: How far back in time the archive reaches. It stores all changes of this time, about
       three times.
-    - `archive_scrub_ms`: The cluster reads all segments of its archive once within this time, and uploads
-      damaged ones again.
     - `archive_silence_ms`: Scales the waits before missing members are declared dead: 4/9 of it with evidence
       that their processes are gone, and 40/3 of it without. A shorter time recovers sooner, but may replace
       members that only pause.
@@ -306,43 +241,34 @@ class Settings(TypedDict, total=False):
       members the same value.
     - `timeout_ms`: Default time limit of an operation. Long enough for a failover, but still bearable for a
       person.
-    - `slow_log_ms`: Operations that take at least this long are logged. 0 turns this off.
     - `threads`: Number of threads that serve requests. 0 means one per core; nodes in applications use at most
       four.
-    - `memory_bytes`: Memory of the node, for its cache, write buffers and requests. A node without a `path`
-      also keeps its data in it, and refuses writes when it is full. 0 means a quarter of the memory of the
-      machine or container, and with a `path` at most 512 MiB. Give it at least 64 MiB, and 16 times the largest
-      value.
     - `timeouts`: Time limits between nodes.
-    - `limits`: Limits of data, requests and clocks.
-    - `repair`: Repair of replicas.
+    - `limits`: Limits of data and connections.
     - `storage`: Data on disk.
     - `redis`: The port for Redis clients.
     """
 
-    expect: int
+    secret: str
     ephemeral: bool
+    archive: str
+    memory_bytes: int
+    expect: int
     remove_after_ms: int
     probation_ms: int
     wait: bool
     n: int
     kind: BucketKind
-    secret: str
-    archive: str
     archive_secret: str
     archive_interval_ms: int
     archive_keep_ms: int
-    archive_scrub_ms: int
     archive_silence_ms: int
     archive_caches: bool
     finish_upgrade_after_ms: int
     timeout_ms: int
-    slow_log_ms: int
     threads: int
-    memory_bytes: int
     timeouts: TimeoutSettings
     limits: LimitSettings
-    repair: RepairSettings
     storage: StorageSettings
     redis: RedisSettings
 

@@ -253,15 +253,14 @@ def test_contexts_are_values(eventual: ringkeep.Node) -> None:
 
 
 def test_settings_come_from_arguments_mapping_or_file(tmp_path: Path) -> None:
-    with ringkeep.open(config={"n": 1, "durability": "sync"}, limits={"key_bytes": 4}) as db:
+    with ringkeep.open(config={"n": 1, "durability": "sync"}, limits={"value_bytes": 4}) as db:
         assert db.cluster.buckets()[0].n == 1
-        with pytest.raises(errors.InvalidArgument, match="key"):
-            db.get("12345")
+        with pytest.raises(errors.InvalidArgument, match="value"):
+            db["k"] = "12345"
     file = tmp_path / "ringkeep.toml"
-    file.write_text("n = 2\nlimits.key_bytes = 3\nlimits.value_bytes = 1\n")
-    with ringkeep.open(config=file, limits={"key_bytes": 5}) as db:
+    file.write_text("n = 2\nlimits.connections = 0\nlimits.value_bytes = 1\n")
+    with ringkeep.open(config=file, limits={"connections": 50}) as db:
         assert db.cluster.buckets()[0].n == 2
-        assert db.get("12345") is None
         with pytest.raises(errors.InvalidArgument, match="value"):
             db["k"] = "12"
     file.write_text("n = \n")

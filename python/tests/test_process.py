@@ -417,7 +417,7 @@ def test_clients_leave_file_descriptors_to_the_store(run: Run, tmp_path: os.Path
         import resource, subprocess, sys, time, ringkeep
         resource.setrlimit(resource.RLIMIT_NOFILE, (128, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
         # Keeps connections without a handshake for a minute, so that they are there during all writes.
-        settings = {"memory_bytes": 16 << 20, "timeouts": {"connect_ms": 60_000}}
+        settings = {"memory_bytes": 16 << 20, "timeouts": {"peer_ms": 120_000}}
         with ringkeep.open(sys.argv[1], listen="127.0.0.1:0", create=True, attach=bool(sys.argv[3]), **settings) as db:
             address = sys.argv[1] + "/attach.sock" if sys.argv[3] else db.address
             crowd = subprocess.Popen([sys.executable, "-c", sys.argv[2], address], stdin=subprocess.PIPE,

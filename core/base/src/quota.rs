@@ -49,7 +49,7 @@ impl Pool {
             env,
             size(memory.ports),
             size(memory.connection),
-            settings.limits.client_requests as usize,
+            settings.tuning.client_requests as usize,
         )
     }
 
@@ -202,7 +202,7 @@ impl Usage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Purpose {
     Input,
-    /// Input that also counts towards `limits.client_requests`.
+    /// Input that also counts towards `tuning.client_requests`.
     Request,
     Results,
 }
@@ -259,7 +259,7 @@ impl Quota {
         self.charge(Purpose::Results)
     }
 
-    /// Returns an empty charge for the input of a request that counts towards `limits.client_requests`. `None`
+    /// Returns an empty charge for the input of a request that counts towards `tuning.client_requests`. `None`
     /// if this limit is reached.
     #[must_use]
     pub fn request(self: &Arc<Self>) -> Option<Charge> {

@@ -13,13 +13,14 @@ use super::secrets::check_public;
 use super::settings_builder::SettingsBuilder;
 pub use address::{check_bound, is_loopback, parse_address};
 pub use archive::check_archive_url;
-pub use groups::{LimitSettings, RedisSettings, RepairSettings, StorageSettings, TimeoutSettings};
+pub use groups::{LimitSettings, RedisSettings, StorageSettings, TimeoutSettings};
 pub use memory::MemoryShares;
 pub use path::check_path;
 pub use secret::Secret;
 use table::define_settings;
 pub use table::{Group, Setting};
 pub use tls::{TlsSettings, pem_text};
+pub use tuning::Tuning;
 
 mod address;
 mod archive;
@@ -31,6 +32,7 @@ mod path;
 mod secret;
 mod table;
 mod tls;
+mod tuning;
 
 /// When a write is acknowledged. The operating system always has it by then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -38,7 +40,7 @@ mod tls;
 pub enum Durability {
     /// After fdatasync, which concurrent writers share (group commit).
     Sync,
-    /// At once. An fdatasync follows every `storage.sync_interval_ms`.
+    /// At once. An fdatasync follows every `tuning.sync_interval_ms`.
     #[default]
     Interval,
 }
@@ -84,26 +86,40 @@ impl std::str::FromStr for Kind {
 }
 
 define_settings! {
-    /// The settings of a node. Names are the same in a settings file, in the environment, on the command
-    /// line and in every language. Sizes are in bytes, and times in milliseconds.
+    /// The settings of a node. Most applications need only the first eight.
+    /// Sizes are in bytes, and times in milliseconds.
     pub struct Settings {
         /// Data directory. Without it, all data is kept in memory.
         path: Option<PathBuf> = None;
-        /// Listen address, `host:port`. Port 0 selects a free port. Without it, the node is a cluster of one.
-        listen: Option<String> = None;
-        /// Address that other nodes use to reach this one, if it differs from `listen`. A node that listens on
-        /// all addresses takes the one from which it reaches its seeds.
-        advertise: Option<String> = None;
         /// Addresses of members. Give all nodes the same list, including their own address, or one name for
         /// all of them: the first nodes create the cluster, and later ones join it.
         seeds: Vec<String> = Vec::new();
+        /// Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep secret`
+        /// prints a new one. Everyone who has it has all rights. For a rotation, separate several by commas: the
+        /// first is used, and all are accepted.
+        secret: Option<Secret> = None;
+        /// This node may be replaced at any time by one with another address and an empty disk. It hands over
+        /// its data when it closes, is removed when it stays away, and joins again by itself.
+        ephemeral: bool = false;
+        /// Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`, `gs://`, `az://`
+        /// or `file:///directory`. A new cluster loads it before it is ready. Each cluster needs its own prefix.
+        archive: Option<String> = None;
+        /// Listen address, `host:port`. Port 0 selects a free port. Without it, the node is a cluster of one.
+        listen: Option<String> = None;
+        /// Memory of the node, for its cache, write buffers and requests. A node without a `path` also keeps its
+        /// data in it, and refuses writes when it is full. 0 means a quarter of the memory of the machine or
+        /// container, and with a `path` at most 512 MiB. Give it at least 64 MiB, and 16 times the largest value.
+        memory_bytes: u64 = 0, 0..=1 << 50;
+        /// Address of the web page, metrics and JSON API, as `host:port`. In Rust, open the node with
+        /// `ringkeep_admin::open`.
+        admin: Option<String> = None;
+        /// Address that other nodes use to reach this one, if it differs from `listen`. A node that listens on
+        /// all addresses takes the one from which it reaches its seeds.
+        advertise: Option<String> = None;
         /// How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes that
         /// find a cluster join it without waiting for others. Failures never shrink a cluster of ephemeral members
         /// below this number or three, whichever is smaller.
         expect: u32 = 3, 1..=1_000;
-        /// This node may be replaced at any time by one with another address and an empty disk. It hands over
-        /// its data when it closes, is removed when it stays away, and joins again by itself.
-        ephemeral: bool = false;
         /// How long a majority of the voters must miss an ephemeral member before it is removed. A shorter time
         /// restores the replicas sooner, but copies data after each long pause.
         remove_after_ms: u64 = 30_000, 1_000..=TIMEOUT_MS_MAX;
@@ -143,16 +159,6 @@ define_settings! {
         /// Kind of the default bucket: `strong` or `eventual`. Only used when the cluster is created. Strong
         /// buckets never return old values; eventual ones can accept writes without a majority of the owners.
         kind: Kind = Kind::default();
-        /// Address of the web page, metrics and JSON API, as `host:port`. In Rust, open the node with
-        /// `ringkeep_admin::open`.
-        admin: Option<String> = None;
-        /// Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep secret`
-        /// prints a new one. Everyone who has it has all rights. For a rotation, separate several by commas: the
-        /// first is used, and all are accepted.
-        secret: Option<Secret> = None;
-        /// Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`, `gs://`, `az://`
-        /// or `file:///directory`. A new cluster loads it before it is ready. Each cluster needs its own prefix.
-        archive: Option<String> = None;
         /// Encrypts the archive, in place of `secret`. Without the secret, nobody can read the archive.
         archive_secret: Option<Secret> = None;
         /// How often the changes of strong buckets are archived. Eventual buckets follow every sixth time. A shorter
@@ -160,8 +166,6 @@ define_settings! {
         archive_interval_ms: u64 = 5_000, 20..=TIMEOUT_MS_MAX;
         /// How far back in time the archive reaches. It stores all changes of this time, about three times.
         archive_keep_ms: u64 = 604_800_000, 0..=3_650 * TIMEOUT_MS_MAX;
-        /// The cluster reads all segments of its archive once within this time, and uploads damaged ones again.
-        archive_scrub_ms: u64 = 86_400_000, 1_000..=3_650 * TIMEOUT_MS_MAX;
         /// Scales the waits before missing members are declared dead: 4/9 of it with evidence that their processes are
         /// gone, and 40/3 of it without. A shorter time recovers sooner, but may replace members that only pause.
         archive_silence_ms: u64 = 45_000, 300..=TIMEOUT_MS_MAX;
@@ -175,27 +179,22 @@ define_settings! {
         insecure: bool = false;
         /// Default time limit of an operation. Long enough for a failover, but still bearable for a person.
         timeout_ms: u64 = 5_000, 1..=TIMEOUT_MS_MAX;
-        /// Operations that take at least this long are logged. 0 turns this off.
-        slow_log_ms: u64 = 1_000, 0..=TIMEOUT_MS_MAX;
         /// Number of threads that serve requests. 0 means one per core; nodes in applications use at most
         /// four.
         threads: u32 = 0, 0..=1_024;
-        /// Memory of the node, for its cache, write buffers and requests. A node without a `path` also keeps its
-        /// data in it, and refuses writes when it is full. 0 means a quarter of the memory of the machine or
-        /// container, and with a `path` at most 512 MiB. Give it at least 64 MiB, and 16 times the largest value.
-        memory_bytes: u64 = 0, 0..=1 << 50;
         /// TLS certificates.
         tls: TlsSettings = TlsSettings::default();
         /// Time limits between nodes.
         timeouts: TimeoutSettings = TimeoutSettings::default();
-        /// Limits of data, requests and clocks.
+        /// Limits of data and connections.
         limits: LimitSettings = LimitSettings::default();
-        /// Repair of replicas.
-        repair: RepairSettings = RepairSettings::default();
         /// Data on disk.
         storage: StorageSettings = StorageSettings::default();
         /// The port for Redis clients.
         redis: RedisSettings = RedisSettings::default();
+        /// Constants that tests in Rust change.
+        #[serde(skip)]
+        tuning: Tuning = Tuning::default();
     }
 }
 
@@ -227,7 +226,6 @@ impl Settings {
             self.tls.describe("tls"),
             self.timeouts.describe("timeouts"),
             self.limits.describe("limits"),
-            self.repair.describe("repair"),
             self.storage.describe("storage"),
             self.redis.describe("redis"),
         ]
@@ -449,6 +447,13 @@ impl Settings {
     #[must_use]
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
+    }
+
+    /// The time limit for connecting to another node.
+    #[must_use]
+    pub fn connect_timeout(&self) -> Duration {
+        let usual_ms = (self.timeouts.peer_ms / 2).max(1_000);
+        Duration::from_millis(self.tuning.connect_ms.unwrap_or(usual_ms))
     }
 }
 

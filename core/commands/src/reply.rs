@@ -17,7 +17,7 @@ pub const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
 /// The error for replies that exceed a message, or the limit of their request.
 #[must_use]
 pub fn replies_too_large() -> Error {
-    let text = "the results of the transaction exceed limits.frame_bytes, or their share of memory_bytes: read fewer keys at once";
+    let text = "the results of the transaction exceed the size of a message, or their share of memory_bytes: read fewer keys at once";
     Error::invalid(text).with_detail(Detail::RepliesTooLarge { bytes: None })
 }
 

@@ -82,10 +82,10 @@ impl RequestChecks {
 
     /// Checks the length of a key.
     pub fn key(&self, key: &[u8]) -> Result<()> {
-        let most = self.settings.limits.key_bytes as usize;
+        let most = self.settings.tuning.key_bytes as usize;
         if key.is_empty() || key.len() > most {
             return Err(Error::invalid(format!(
-                "the key has {} bytes, not 1 to {most}: use another key, or raise limits.key_bytes",
+                "the key has {} bytes, not 1 to {most}: use another key",
                 key.len()
             )));
         }

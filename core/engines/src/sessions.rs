@@ -101,7 +101,7 @@ impl Sessions {
     pub fn new(env: &Env, settings: &Settings) -> Arc<Self> {
         Arc::new(Self {
             env: env.clone(),
-            part_bytes_max: settings.limits.frame_bytes as usize / 4,
+            part_bytes_max: settings.tuning.frame_bytes as usize / 4,
             memory: Capacity::new("watches and subscriptions", settings.memory().feeds),
             watched: AtomicUsize::new(0),
             has_published: AtomicBool::new(false),
@@ -158,9 +158,8 @@ impl Sessions {
         let bytes = message.value.len();
         let most = self.part_bytes_max.min(MESSAGE_BYTES_MAX);
         if bytes > most {
-            let text = format!(
-                "the message has {bytes} bytes, more than {most}: raise limits.frame_bytes"
-            );
+            let text =
+                format!("the message has {bytes} bytes, more than {most}: send less at once");
             return Err(Error::invalid(text));
         }
         let mut buckets = self.buckets.lock();

@@ -7,8 +7,8 @@ mod from_env;
 pub use from_env::{StoreSettings, from_env};
 pub use ringkeep_base::error::Detail;
 pub use ringkeep_base::settings::{
-    Durability, LimitSettings, RedisSettings, RepairSettings, Secret, StorageSettings,
-    TimeoutSettings, TlsSettings,
+    Durability, LimitSettings, RedisSettings, Secret, StorageSettings, TimeoutSettings,
+    TlsSettings, Tuning,
 };
 pub use ringkeep_base::{Env, Error, ErrorKind, Result, Settings, Variables};
 pub use ringkeep_node::{Node, attached::Attached};

@@ -284,7 +284,7 @@ impl Bucket {
     }
 
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
-        check_key(key, self.store.driver.settings().limits.key_bytes as usize)
+        check_key(key, self.store.driver.settings().tuning.key_bytes as usize)
     }
 
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<()> {

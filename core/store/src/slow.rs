@@ -22,7 +22,7 @@ pub(super) async fn timed<T>(
     // Local operations never wait. Without this, a loop of them would block its thread for all other tasks.
     tokio::task::coop::consume_budget().await;
     let done = request.await;
-    let slow = bucket.store.driver.settings().slow_log_ms;
+    let slow = bucket.store.driver.settings().tuning.slow_log_ms;
     if slow > 0 {
         let took = deadline.age();
         if took >= Duration::from_millis(slow) {

@@ -428,7 +428,7 @@ impl Bucket {
 
     /// Checks the size of keys and values, before they are sent.
     pub(crate) fn check_calls(&self, calls: &[Call]) -> Result<()> {
-        let key_bytes_max = self.store.driver.settings().limits.key_bytes as usize;
+        let key_bytes_max = self.store.driver.settings().tuning.key_bytes as usize;
         for call in calls {
             call.validate(key_bytes_max)?;
             for value in call.values() {

@@ -206,13 +206,13 @@ impl Limits {
     fn of(settings: &Settings) -> Self {
         Self {
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
-            clock_skew_max_ms: settings.limits.clock_skew_ms,
-            key_bytes_max: settings.limits.key_bytes as usize,
+            clock_skew_max_ms: settings.tuning.clock_skew_ms,
+            key_bytes_max: settings.tuning.key_bytes as usize,
             value_bytes_max: settings.limits.value_bytes as usize,
             script_bytes_max: usize::try_from(settings.memory().script).unwrap_or(usize::MAX),
             command_bytes_max: usize::try_from(settings.memory().command).unwrap_or(usize::MAX),
-            results_bytes_max: settings.limits.frame_bytes as usize,
-            update_bytes_max: (settings.limits.frame_bytes as usize / 2)
+            results_bytes_max: settings.tuning.frame_bytes as usize,
+            update_bytes_max: (settings.tuning.frame_bytes as usize / 2)
                 .min(UPDATE_PARTS_MAX * backlog::RECORD_BYTES),
         }
     }

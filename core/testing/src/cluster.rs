@@ -43,7 +43,7 @@ impl ClusterOptions {
     pub fn patient() -> Self {
         let mut options = Self::default();
         options.settings.timeout_ms = 60_000;
-        options.settings.timeouts.connect_ms = 10_000;
+        options.settings.tuning.connect_ms = Some(10_000);
         options
     }
 
@@ -64,7 +64,7 @@ impl ClusterOptions {
 impl Default for ClusterOptions {
     fn default() -> Self {
         let mut settings = Settings::default();
-        settings.timeouts.gossip_interval_ms = 100;
+        settings.tuning.gossip_interval_ms = 100;
         Self {
             size: 3,
             n: 3,

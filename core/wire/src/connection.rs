@@ -466,8 +466,7 @@ impl Connection {
             self.refuse(
                 id,
                 Error::invalid(format!(
-                    "the request has {bytes} bytes; limits.frame_bytes is {most}. Send less at once, or \
-                    raise it"
+                    "the request has {bytes} bytes; a message has at most {most}. Send less at once"
                 )),
             );
             return Ok(Taken::Done);

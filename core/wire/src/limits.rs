@@ -6,7 +6,7 @@ use crate::frame::Kind;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
 
-/// The limit of a frame with merged records. Each owner that is cut off can accept siblings up to `limits.record_bytes`.
+/// The limit of a frame with merged records. Each owner that is cut off can accept siblings up to `tuning.record_bytes`.
 pub const MERGED_BYTES_MAX: usize = 128 << 20;
 /// Such a frame has room for a record of this size, with its key.
 const RECORD_BYTES_MAX: usize = MERGED_BYTES_MAX - (8 << 10);
@@ -38,12 +38,12 @@ impl Limits {
     #[must_use]
     pub fn of(settings: &Settings) -> Self {
         Self {
-            frame_bytes_max: settings.limits.frame_bytes,
+            frame_bytes_max: settings.tuning.frame_bytes,
             peer_bytes_in_flight_max: settings.memory().peer,
-            requests_in_flight_max: settings.limits.requests_in_flight,
+            requests_in_flight_max: settings.tuning.requests_in_flight,
             connections_max: settings.limits.connections,
-            connections_per_address_max: settings.limits.connections_per_address,
-            handshake: Duration::from_millis(settings.timeouts.connect_ms),
+            connections_per_address_max: settings.limits.connections.div_ceil(2),
+            handshake: settings.connect_timeout(),
             control_late_max: settings.timeout().max(CONTROL_LATE),
         }
     }

@@ -138,7 +138,7 @@ async function waiting(db: Store, signal: AbortSignal): Promise<void> {
 }
 
 async function stores(): Promise<void> {
-  const node: Node = await open('data', { listen: '127.0.0.1:0', create: true, durability: 'sync', config: { n: 2, limits: { key_bytes: 64 } } })
+  const node: Node = await open('data', { listen: '127.0.0.1:0', create: true, durability: 'sync', config: { n: 2, limits: { value_bytes: 64 } } })
   const address: string | undefined = node.address
   const level: Consistency = 'each_quorum'
   const client: Client = await connect(['ringkeep://127.0.0.1:7400'], { consistency: level, timeout: 2000 })

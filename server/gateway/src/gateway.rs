@@ -71,8 +71,8 @@ pub fn open(mut settings: Settings, env: Env) -> BoxFuture<'static, Result<(Node
             tokens: settings.tls.tokens.clone(),
             tls: redis.tls.then(|| settings.tls.clone()),
             clients_max: settings.limits.connections,
-            clients_per_address_max: settings.limits.connections_per_address,
-            handshake: Duration::from_millis(settings.timeouts.connect_ms),
+            clients_per_address_max: settings.limits.connections.div_ceil(2),
+            handshake: settings.connect_timeout(),
             ..GatewaySettings::new(listen)
         });
         let (node, page) = ringkeep_admin::open(settings, env).await?;

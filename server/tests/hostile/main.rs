@@ -130,7 +130,7 @@ impl Target {
         (options.tls, options.token) = (tls.clone(), Some(Token::new("admin").unwrap()));
         // Like the nodes, it gives each attempt the time that a busy machine needs.
         let mut settings = ringkeep::Settings::default();
-        settings.timeouts.connect_ms = 60_000;
+        settings.tuning.connect_ms = Some(60_000);
         settings.timeouts.peer_ms = 60_000;
         let transport = TcpTransport::new(&env, Limits::of(&settings))
             .secured_by(&tls)

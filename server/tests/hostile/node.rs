@@ -114,12 +114,13 @@ fn settings(path: PathBuf, seeds: Vec<String>) -> Settings {
         timeout_ms: 60_000,
         ..Settings::default()
     };
-    (settings.timeouts.connect_ms, settings.timeouts.peer_ms) = (60_000, 20_000);
+    settings.tuning.connect_ms = Some(60_000);
+    settings.timeouts.peer_ms = 20_000;
     settings.memory_bytes = crate::MEMORY_BYTES as u64;
     // Large values are in tables and not cached, so each read allocates.
-    settings.storage.block_cache_bytes = 2 << 20;
+    settings.tuning.block_cache_bytes = 2 << 20;
     // Repair would add memory that belongs to no client.
-    settings.repair.anti_entropy_interval_ms = 0;
+    settings.tuning.anti_entropy_interval_ms = 0;
     settings
 }
 

@@ -70,7 +70,7 @@ impl Serving {
             ("RINGKEEP_TIMEOUT_MS", "60000"),
             ("RINGKEEP_TIMEOUTS_PEER_MS", "20000"),
         ]);
-        serve.env("RINGKEEP_TIMEOUTS_CONNECT_MS", "10000");
+        serve.env("RINGKEEP_TIMEOUTS_PEER_MS", "10000");
         serve
             .args(arguments)
             .envs(environment.iter().copied())

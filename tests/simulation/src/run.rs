@@ -238,7 +238,7 @@ async fn await_lost_fallbacks(world: &World) {
         .all(|violation| violation.found.starts_with(&prefix));
     if world.cluster.found_damaged() > 0 && !differences.is_empty() && are_sloppy {
         let round_ms = ringkeep::Settings::default()
-            .repair
+            .tuning
             .anti_entropy_interval_ms;
         world.env.sleep(Duration::from_millis(round_ms)).await;
     }

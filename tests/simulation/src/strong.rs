@@ -119,7 +119,7 @@ pub fn run(seed: u64) -> Report {
 pub fn run_with_ballast(seed: u64) -> Report {
     // Even seeds have few groups.
     let tune = |settings: &mut Settings| {
-        (settings.limits.frame_bytes, settings.limits.value_bytes) = (1 << 20, 1 << 18);
+        (settings.tuning.frame_bytes, settings.limits.value_bytes) = (1 << 20, 1 << 18);
     };
     let plan = Plan {
         seed: 2 * seed,

@@ -19,7 +19,7 @@ fn pool() -> Arc<Pool> {
         memory_bytes: 16 << 20,
         ..Settings::default()
     };
-    settings.limits.client_requests = 2;
+    settings.tuning.client_requests = 2;
     Pool::new(&env, &settings)
 }
 

@@ -87,10 +87,10 @@ impl Settings {
         let sixteenth = work / 16;
         let storage = &self.storage;
         MemoryShares {
-            block_cache: if storage.block_cache_bytes == 0 {
+            block_cache: if self.tuning.block_cache_bytes == 0 {
                 2 * sixteenth
             } else {
-                storage.block_cache_bytes
+                self.tuning.block_cache_bytes
             },
             memtable: if storage.memtable_bytes == 0 {
                 sixteenth.min(4 << 30)
@@ -118,7 +118,7 @@ impl Settings {
             moves: 3 * sixteenth,
             peer: (2 * sixteenth).max(16 * MIB),
             trim_step: (2 * sixteenth).max(8 * MIB),
-            shards: match (self.limits.shards, self.memory_bytes) {
+            shards: match (self.tuning.shards, self.memory_bytes) {
                 (0, 0) => SHARDS_UNLIMITED.into(),
                 (0, _) => (total / 8).max(8 * MIB) / SHARD_BYTES,
                 (shards, _) => shards.into(),
@@ -138,8 +138,8 @@ impl Settings {
 
     fn sized_for(mut self, machine_bytes: Option<u64>) -> Self {
         // Only a bound that the user has chosen refuses buckets. Most of their shards may never be used.
-        if self.memory_bytes == 0 && self.limits.shards == 0 {
-            self.limits.shards = SHARDS_UNLIMITED;
+        if self.memory_bytes == 0 && self.tuning.shards == 0 {
+            self.tuning.shards = SHARDS_UNLIMITED;
         }
         let quarter = machine_bytes.map_or(USUAL_BYTES, |bytes| (bytes / 4).max(MIB));
         match (self.memory_bytes, &self.path) {

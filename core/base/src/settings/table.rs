@@ -135,14 +135,14 @@ macro_rules! define_settings {
     (
         $(#[doc = $purpose:literal])+
         pub struct $group:ident {
-            $($(#[doc = $about:literal])+ $name:ident: $type:ty = $default:expr $(, $range:expr)?;)+
+            $($(#[doc = $about:literal])+ $(#[serde($skip:ident)])? $name:ident: $type:ty = $default:expr $(, $range:expr)?;)+
         }
     ) => {
         $(#[doc = $purpose])+
         #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct $group {
-            $($(#[doc = $about])+ pub $name: $type,)+
+            $($(#[doc = $about])+ $(#[serde($skip)])? pub $name: $type,)+
         }
 
         impl Default for $group {

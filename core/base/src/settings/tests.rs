@@ -183,7 +183,6 @@ fn python_and_node_declare_every_setting() {
         "TlsConfig",
         "TimeoutSettings",
         "LimitSettings",
-        "RepairSettings",
         "StorageSettings",
         "RedisSettings",
     ];

@@ -40,7 +40,7 @@ impl InFlightLimit {
     #[must_use]
     pub fn new(settings: &Settings) -> Self {
         let by_memory = u32::try_from(settings.memory().peer / PERMIT_BYTES).unwrap_or(u32::MAX);
-        let permits_max = (settings.limits.requests_in_flight.min(by_memory) / 2).max(1);
+        let permits_max = (settings.tuning.requests_in_flight.min(by_memory) / 2).max(1);
         Self {
             free: Arc::new(Semaphore::new(permits_max as usize)),
             permits_max,
@@ -208,7 +208,7 @@ mod tests {
             String::new(),
         );
         let mut settings = Settings::default();
-        settings.limits.requests_in_flight = 8;
+        settings.tuning.requests_in_flight = 8;
         let limit = InFlightLimit::new(&settings);
         let large = limit
             .take_now(1 << 30)

@@ -106,7 +106,7 @@ impl Coordinator {
             in_flight: InFlightLimit::new(settings),
             queued: ringkeep_base::sync::Mutex::default(),
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
-            clock_skew_max_ms: settings.limits.clock_skew_ms,
+            clock_skew_max_ms: settings.tuning.clock_skew_ms,
             context,
         }
     }

@@ -52,7 +52,7 @@ impl AntiEntropy {
         exchange: Exchange,
         scheduler: Arc<HandoffScheduler>,
     ) -> Self {
-        let interval = Duration::from_millis(context.settings.repair.anti_entropy_interval_ms);
+        let interval = Duration::from_millis(context.settings.tuning.anti_entropy_interval_ms);
         let began = context.env.now();
         Self {
             context,

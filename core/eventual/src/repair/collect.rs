@@ -124,7 +124,7 @@ impl Collector {
         let settings = &context.settings;
         Self {
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
-            clock_skew_max_ms: settings.limits.clock_skew_ms,
+            clock_skew_max_ms: settings.tuning.clock_skew_ms,
             retry_ms: settings
                 .limits
                 .record_age_ms

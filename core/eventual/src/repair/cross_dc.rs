@@ -106,7 +106,7 @@ impl CrossDcReplicator {
     pub(crate) fn new(context: Context) -> Self {
         let settings = &context.settings;
         Self {
-            bytes_per_second: settings.repair.cross_dc_bytes_per_second_max,
+            bytes_per_second: settings.tuning.cross_dc_bytes_per_second_max,
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             remote_dcs: Mutex::default(),
             records: AtomicU64::new(0),

@@ -138,7 +138,7 @@ impl Exchange {
     pub(crate) fn new(context: Context) -> Self {
         let settings = Arc::clone(&context.settings);
         let remote_pace = Pace::new(
-            settings.repair.cross_dc_bytes_per_second_max,
+            settings.tuning.cross_dc_bytes_per_second_max,
             context.env.now(),
         );
         Self {

@@ -67,7 +67,7 @@ impl Handoff {
         let peer_timeout = Duration::from_millis(settings.timeouts.peer_ms);
         Self {
             context,
-            window: settings.repair.handoff_in_flight_max,
+            window: settings.tuning.handoff_in_flight_max,
             peer_timeout,
         }
     }

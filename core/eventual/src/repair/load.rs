@@ -74,7 +74,7 @@ impl RecordLoad {
 
     fn batches(&self, topology: &Topology, records: Vec<ArchivedRecord>) -> Result<Vec<Ingest>> {
         let context = &self.exchange.context;
-        let limits = &context.settings.limits;
+        let bytes_max = context.settings.tuning.record_bytes as usize;
         let now_ms = context.env.unix_ms();
         let route = |bucket, key: &Bytes| Route {
             bucket,
@@ -97,19 +97,13 @@ impl RecordLoad {
             if topology.opening && record.live(now_ms).next().is_none() {
                 continue;
             }
-            if key.len() > limits.key_bytes as usize {
-                let text = format!(
-                    "it has a key of {} bytes: raise limits.key_bytes",
-                    key.len()
-                );
-                return Err(Error::invalid(text));
-            }
-            if encoded.len() > limits.record_bytes as usize {
-                for (key, sibling) in take_excess(&key, &mut record, limits.record_bytes as usize) {
+
+            if encoded.len() > bytes_max {
+                for (key, sibling) in take_excess(&key, &mut record, bytes_max) {
                     if settings.resolver == Resolver::Siblings {
                         tracing::warn!(
                             bucket = settings.name,
-                            "the siblings of a key exceed limits.record_bytes, so one of them is restored as {key:?}"
+                            "the siblings of a key exceed 16 MiB, so one of them is restored as {key:?}"
                         );
                         batches.push(Ingest {
                             route: route(bucket, &key),

@@ -270,8 +270,8 @@ impl Fallbacks {
         if before.saturating_add(bytes) > self.bytes_max {
             self.bytes.fetch_sub(bytes, Ordering::AcqRel);
             let text = format!(
-                "this node stores {before} bytes for unavailable owners, and limits.fallback_bytes={} \
-                    allows no more: start those owners, or raise the limit",
+                "this node stores {before} bytes for unavailable owners, and its limit of {} \
+                    allows no more: start those owners",
                 self.bytes_max
             );
             return Err(Error::new(ErrorKind::StorageFull, text));

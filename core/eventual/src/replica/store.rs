@@ -60,16 +60,16 @@ impl Limits {
     pub fn of(settings: &Settings) -> Self {
         Self {
             record: ringkeep_causality::limits::Limits {
-                siblings_max: settings.limits.siblings,
-                record_bytes_max: settings.limits.record_bytes as usize,
+                siblings_max: settings.tuning.siblings,
+                record_bytes_max: settings.tuning.record_bytes as usize,
             },
-            version_vector_entries_max: settings.limits.version_vector_entries as usize,
-            fallback_bytes_max: settings.limits.fallback_bytes,
+            version_vector_entries_max: settings.tuning.version_vector_entries as usize,
+            fallback_bytes_max: settings.tuning.fallback_bytes,
             tree_bytes_max: settings.memory().trees,
             unarchived_bytes_max: settings.memory().unarchived_records,
             reading_threads: settings.memory().reading_threads,
             record_age_max_ms: settings.limits.record_age_ms,
-            clock_skew_max_ms: settings.limits.clock_skew_ms,
+            clock_skew_max_ms: settings.tuning.clock_skew_ms,
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
         }
     }

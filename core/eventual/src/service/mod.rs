@@ -140,7 +140,7 @@ impl ReplicaService {
         }
         let now = self.context.replica.clock.now();
         let ahead_ms = winner.time.unix_ms().saturating_sub(now.unix_ms());
-        if ahead_ms > self.context.settings.limits.clock_skew_ms {
+        if ahead_ms > self.context.settings.tuning.clock_skew_ms {
             // A write is never dropped (decision 0045), but its clock does not advance other clocks.
             let reason = format!(
                 "a record's time is {ahead_ms} ms ahead of this node's clock; the record is kept"

@@ -22,7 +22,7 @@ impl Administration {
         taken_ms: Option<u64>,
     ) -> Result<TopologyChange> {
         let ahead_ms = taken_ms.unwrap_or(0).saturating_sub(self.env.unix_ms());
-        if ahead_ms > self.settings.limits.clock_skew_ms {
+        if ahead_ms > self.settings.tuning.clock_skew_ms {
             let text =
                 format!("the backup is {ahead_ms} ms ahead of the cluster's clock. Check NTP");
             return Err(Error::new(ErrorKind::ClockSkew, text));
@@ -46,6 +46,6 @@ impl Administration {
 /// A time above all versions that the old cluster may have issued since its backup. Its clocks may have been
 /// ahead by the allowed skew, and its versions by a lease more after a restart.
 pub(crate) fn version_floor(settings: &Settings, env: &Env, backup_ms: u64) -> Time {
-    let ahead_ms = settings.limits.clock_skew_ms + 2 * settings.storage.clock_lease_ms;
+    let ahead_ms = settings.tuning.clock_skew_ms + 2 * settings.tuning.clock_lease_ms;
     Time::from_unix_ms(backup_ms.max(env.unix_ms()) + ahead_ms)
 }

@@ -411,7 +411,7 @@ impl Archiver {
 
     /// Whether a time comes from clocks that have been corrected since.
     fn is_in_future(&self, time_ms: u64) -> bool {
-        time_ms.saturating_sub(self.core.env.unix_ms()) > self.core.settings.limits.clock_skew_ms
+        time_ms.saturating_sub(self.core.env.unix_ms()) > self.core.settings.tuning.clock_skew_ms
     }
 
     /// Raises a time in the head, or replaces one in the future.

@@ -34,7 +34,7 @@ impl Archiver {
     /// Scrubs once in each interval. Fails once the head has lost data.
     pub(super) async fn scrub(&self) -> Result<()> {
         let archive = &self.writer.archive;
-        let period = Duration::from_millis(self.core.settings.archive_scrub_ms);
+        let period = Duration::from_millis(self.core.settings.tuning.archive_scrub_ms);
         let mut scrub = Scrub::default();
         let engine = self.core.engine.as_ref();
         if marks::has(engine, marks::ARCHIVE_DAMAGED) && !self.has_found_damage() {

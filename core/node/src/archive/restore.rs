@@ -395,7 +395,7 @@ impl<'a> Load<'a> {
             if !topology.opening {
                 self.discard_others(&topology).await?;
             } else if largest_bytes + SIBLINGS_BYTES
-                < self.writer.core.settings.limits.record_bytes as usize
+                < self.writer.core.settings.tuning.record_bytes as usize
             {
                 // Otherwise siblings may have got keys of their own. The old marks then let the shards be uploaded again.
                 marks = eventual::present_marks(self.writer, &self.head).await?;

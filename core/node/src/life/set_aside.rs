@@ -289,7 +289,7 @@ impl SetAside {
                     continue;
                 };
                 // The clock that dated a write may have been behind.
-                let earliest_ms = since_ms.saturating_sub(self.settings.limits.clock_skew_ms);
+                let earliest_ms = since_ms.saturating_sub(self.settings.tuning.clock_skew_ms);
                 let doubtful = Time::from_unix_ms(earliest_ms)..Time::from_unix_ms(since_ms);
                 finding
                     .examine(directory, shard, bucket.kind, &doubtful)

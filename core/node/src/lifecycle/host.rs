@@ -68,8 +68,7 @@ impl Host {
                 (Some(address), _) => Some(address.clone()),
                 (None, None) => Some(bound),
                 (None, Some(bound)) => {
-                    let deadline =
-                        env.deadline(Duration::from_millis(settings.timeouts.connect_ms));
+                    let deadline = env.deadline(settings.connect_timeout());
                     // As `advertise`, it finds this node in a list that names each member.
                     settings.advertise =
                         own_address(transport.as_ref(), bound, &settings.seeds, deadline).await;

@@ -221,7 +221,7 @@ async fn load(
     let has_peers = settings.listen.is_some();
     let hlc = Arc::new(Hlc::above(issued));
     hlc.absorb(issued, env.reading());
-    let ahead = Duration::from_millis(settings.storage.clock_lease_ms);
+    let ahead = Duration::from_millis(settings.tuning.clock_lease_ms);
     let lease = Arc::new(Lease::new(
         Arc::clone(engine),
         Arc::clone(&hlc),
@@ -235,7 +235,7 @@ async fn load(
     let topology = NodeTopology::stored(engine.as_ref(), crate::features::capabilities(&env))?;
     let rejections = Arc::new(Rejections::new(env.clone(), Arc::clone(&events)));
     let reports = Arc::clone(&rejections);
-    let skew_ms_max = settings.limits.clock_skew_ms;
+    let skew_ms_max = settings.tuning.clock_skew_ms;
     let previous = (has_peers && topology.is_some()).then_some(issued);
     let clock = Arc::new(NodeClock::new(
         env.clone(),
@@ -332,7 +332,7 @@ fn compose(
         rejections,
         Arc::clone(&throttle),
     ));
-    let slow = Duration::from_millis(context.settings.slow_log_ms);
+    let slow = Duration::from_millis(context.settings.tuning.slow_log_ms);
     let moves = Moves::new(&context, &topology, &agreement, &gate);
     let audit = AuditLog::new(&context.identity.id);
     let departures = Departures::new(&context, &topology, &agreement, &moves);
@@ -447,7 +447,7 @@ fn reach(
             pool: None,
         })),
         ringkeep_wire::Limits::of(settings),
-        Duration::from_millis(settings.timeouts.connect_ms),
+        settings.connect_timeout(),
     );
     let peers = Arc::new(Peers::new(env.clone(), pool));
     let me = weak.clone();

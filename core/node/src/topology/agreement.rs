@@ -77,7 +77,7 @@ impl Agreement {
         if shards > shards_max && is_refusable {
             return Err(Error::invalid(format!(
                 "each node would have {shards} shards of strong buckets, but has room for {shards_max}: drop a \
-                bucket, make it colocated, or raise memory_bytes or limits.shards"
+                bucket, make it colocated, or raise memory_bytes"
             )));
         }
         Ok(())

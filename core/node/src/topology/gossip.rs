@@ -105,7 +105,7 @@ impl Gossip {
     }
 
     fn interval(&self) -> Duration {
-        Duration::from_millis(self.settings.timeouts.gossip_interval_ms)
+        Duration::from_millis(self.settings.tuning.gossip_interval_ms)
     }
 
     /// Gossips until this node closes.
@@ -132,7 +132,7 @@ impl Gossip {
             // Up to 10 % of jitter, so that nodes which started together do not send at the same time.
             let jitter = self
                 .env
-                .random_below(self.settings.timeouts.gossip_interval_ms / 10 + 1);
+                .random_below(self.settings.tuning.gossip_interval_ms / 10 + 1);
             self.wait_for_round(interval + Duration::from_millis(jitter))
                 .await;
         }

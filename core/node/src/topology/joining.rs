@@ -264,7 +264,7 @@ impl Joining {
     async fn look_up(&self) -> Result<Lookup, String> {
         let seeds = &self.settings.seeds;
         // One slow name in a list must not delay the others.
-        let connect_timeout = Duration::from_millis(self.settings.timeouts.connect_ms);
+        let connect_timeout = self.settings.connect_timeout();
         let deadline = self.env.deadline(if seeds.len() == 1 {
             LOOKUP_TIMEOUT
         } else {
@@ -510,9 +510,7 @@ impl Joining {
             return Ok(());
         }
         for seed in &self.others(&self.look_up().await.unwrap_or_default()) {
-            let deadline = self
-                .env
-                .deadline(Duration::from_millis(self.settings.timeouts.connect_ms));
+            let deadline = self.env.deadline(self.settings.connect_timeout());
             let probe = Request::Control(control::encode(Kind::AskMoves(
                 control::AskMoves::default(),
             )));

@@ -69,7 +69,7 @@ impl Ring {
             partitions: PARTITIONS,
             ..crate::eventual()
         };
-        settings.repair.anti_entropy_interval_ms = self.interval_ms;
+        settings.tuning.anti_entropy_interval_ms = self.interval_ms;
         let env = Env::new(
             self.env.handle().clone(),
             Arc::new(SystemClock),

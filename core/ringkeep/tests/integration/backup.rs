@@ -336,8 +336,8 @@ async fn a_key_beyond_the_limits_of_a_put_does_not_stop_a_restore() {
     let large = "large".repeat(200);
     let backup = back_up_siblings(directory.path(), &[&large, "a", "b", "c"]).await;
     let mut settings = settings();
-    settings.limits.siblings = 2;
-    settings.limits.record_bytes = 1_024;
+    settings.tuning.siblings = 2;
+    settings.tuning.record_bytes = 1_024;
     settings.limits.value_bytes = 1_000;
     let options = ClusterOptions {
         size: 1,

@@ -21,7 +21,7 @@ fn metric(node: &Node, name: &str) -> u64 {
 /// Starts three nodes that compare no copies unless a hint is missing.
 async fn three() -> (Cluster, Env) {
     let mut options = crate::eventual_cluster();
-    options.settings.repair.anti_entropy_interval_ms = 0;
+    options.settings.tuning.anti_entropy_interval_ms = 0;
     let cluster = Cluster::start(options).await.unwrap();
     cluster
         .node(0)
@@ -133,10 +133,10 @@ async fn a_record_that_an_owner_refuses_does_not_hold_up_the_others_in_its_batch
     (
         options.size,
         options.settings.partitions,
-        options.settings.repair.anti_entropy_interval_ms,
+        options.settings.tuning.anti_entropy_interval_ms,
     ) = (2, 1, 0);
     let mut strict = options.settings.clone();
-    strict.limits.key_bytes = 64;
+    strict.tuning.key_bytes = 64;
     let mut cluster = Cluster::start(options).await.unwrap();
     let third = cluster.join(strict).await.unwrap();
     let holder = cluster.node(0).unwrap();

@@ -296,7 +296,10 @@ async fn an_operation_that_blocks_its_caller_is_in_the_log_of_slow_ones() {
     );
     let node = Node::open(
         Settings {
-            slow_log_ms: 10,
+            tuning: ringkeep::Tuning {
+                slow_log_ms: 10,
+                ..Default::default()
+            },
             ..crate::eventual()
         },
         env,
@@ -322,7 +325,10 @@ async fn member(first: Option<&Node>, clock: Arc<dyn WallClock>) -> Node {
         create: seeds.is_empty(),
         seeds,
         n: 1,
-        slow_log_ms: 10,
+        tuning: ringkeep::Tuning {
+            slow_log_ms: 10,
+            ..Default::default()
+        },
         ..crate::eventual()
     };
     let env = Env::system(tokio::runtime::Handle::current())

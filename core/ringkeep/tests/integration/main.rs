@@ -57,8 +57,8 @@ fn patient() -> Settings {
         timeout_ms: 60_000,
         ..Settings::default()
     };
-    settings.timeouts.gossip_interval_ms = 100;
-    settings.timeouts.connect_ms = 10_000;
+    settings.tuning.gossip_interval_ms = 100;
+    settings.tuning.connect_ms = Some(10_000);
     settings.timeouts.peer_ms = 20_000;
     settings
 }

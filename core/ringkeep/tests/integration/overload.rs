@@ -17,7 +17,7 @@ async fn requests_over_the_limit_are_repeated_until_their_deadline() {
         durability: Durability::Sync,
         ..crate::eventual()
     };
-    settings.limits.client_requests = 4;
+    settings.tuning.client_requests = 4;
     let directory = tempfile::tempdir().unwrap();
     let path = Some(directory.path().to_owned());
     let cluster = Cluster::start(ClusterOptions {
@@ -97,7 +97,7 @@ async fn requests_over_the_limit_are_repeated_until_their_deadline() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn too_many_writes_at_once_are_slowed_down_and_do_not_fail() {
     let mut options = crate::eventual_cluster();
-    options.settings.limits.requests_in_flight = 64;
+    options.settings.tuning.requests_in_flight = 64;
     let cluster = Cluster::start(options).await.unwrap();
     let bucket = cluster.node(0).unwrap().default_bucket();
     let mut writes = tokio::task::JoinSet::new();

@@ -143,7 +143,7 @@ async fn a_request_above_a_limit_of_the_node_fails_with_this_limit() {
         .await;
     let error = answer.unwrap().into_result().unwrap_err();
     assert!(
-        error.kind() == ErrorKind::InvalidArgument && error.message().contains("frame_bytes"),
+        error.kind() == ErrorKind::InvalidArgument && error.message().contains("a message"),
         "{error}"
     );
     let client = cluster.client().await.unwrap();

@@ -210,7 +210,7 @@ async fn a_fallback_killed_while_it_drains_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_fallback_refuses_sloppy_writes_and_no_others() {
     let mut settings = crate::eventual();
-    settings.limits.fallback_bytes = 300;
+    settings.tuning.fallback_bytes = 300;
     let (cluster, order) = five::start(settings).await;
     for owner in &order[1..3] {
         cluster.kill(*owner).await.unwrap();
@@ -227,7 +227,7 @@ async fn a_full_fallback_refuses_sloppy_writes_and_no_others() {
     assert_eq!(refused.kind(), ErrorKind::StorageFull, "{refused}");
     // The owner that coordinated the write has stored it.
     assert!(
-        refused.maybe_applied() && refused.message().contains("limits.fallback_bytes=300"),
+        refused.maybe_applied() && refused.message().contains("limit of 300"),
         "{refused}"
     );
     cluster.kill(order[0]).await.unwrap();

@@ -524,7 +524,7 @@ async fn a_restored_backup_has_every_value_and_greater_fences() {
             path,
             ..Settings::default()
         };
-        settings.limits.clock_skew_ms = 1;
+        settings.tuning.clock_skew_ms = 1;
         Node::open(settings, env).await.unwrap()
     };
     let old = open("old").await;

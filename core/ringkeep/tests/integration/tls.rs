@@ -781,7 +781,7 @@ fn hello_of_tls_1_2() -> Vec<u8> {
 async fn an_older_tls_and_a_handshake_that_stalls_are_let_go() {
     let authority = Authority::new();
     let mut settings = settings(&authority.sign("node", MEMBER, 2200), None);
-    settings.timeouts.connect_ms = 1_000;
+    settings.tuning.connect_ms = Some(1_000);
     let node = Node::open(settings, env()).await.unwrap();
     let hello = hello_of_tls_1_2();
     let greeted = async |bytes: &[u8]| {

@@ -101,7 +101,7 @@ impl DiskSettings {
     pub fn new(settings: &Settings, boot: &str) -> Self {
         Self {
             durability: settings.durability,
-            sync_interval: Duration::from_millis(settings.storage.sync_interval_ms),
+            sync_interval: Duration::from_millis(settings.tuning.sync_interval_ms),
             memtable_bytes: settings.memory().memtable,
             block_cache_bytes: settings.memory().block_cache,
             boot: boot.to_owned(),

@@ -143,7 +143,7 @@ impl Reading<'_> {
 }
 
 pub(super) fn record_bytes_max(store: &Store) -> usize {
-    store.driver().settings().limits.record_bytes as usize
+    store.driver().settings().tuning.record_bytes as usize
 }
 
 pub(super) fn no_bucket() -> Error {
@@ -181,7 +181,7 @@ pub(super) fn decode(
                     if settings.resolver == Resolver::Siblings {
                         tracing::warn!(
                             bucket = settings.name,
-                            "the siblings of a key exceed limits.record_bytes, so one of them is restored as {key:?}"
+                            "the siblings of a key exceed 16 MiB, so one of them is restored as {key:?}"
                         );
                         items.push(Item {
                             shard: item.shard,

@@ -193,7 +193,7 @@ impl Client {
             ..Hello::client(env.random())
         };
         let introduce: Introduce = Arc::new(move || hello.clone());
-        let connect_timeout = Duration::from_millis(settings.timeouts.connect_ms);
+        let connect_timeout = settings.connect_timeout();
         let limits = Limits::of(&settings);
         let check = Arc::new(move |theirs: &Hello| theirs.check_cluster_name(&cluster_name));
         let pool = Pool::new(

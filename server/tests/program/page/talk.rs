@@ -55,7 +55,7 @@ impl Served {
             ..settings()
         };
         own.timeouts.peer_ms = 20_000;
-        own.timeouts.gossip_interval_ms = 50;
+        own.tuning.gossip_interval_ms = 50;
         let mut members = vec![
             Self::open(Settings {
                 create: true,

@@ -326,7 +326,7 @@ async fn values_that_exceed_their_first_room_arrive_at_every_port_of_small_nodes
         timeout_ms: 120_000,
         ..Settings::default()
     };
-    settings.timeouts.connect_ms = 60_000;
+    settings.tuning.connect_ms = Some(60_000);
     settings.timeouts.peer_ms = 60_000;
     let options = ClusterOptions {
         size: 4,

@@ -86,7 +86,7 @@ fn random_faults_reveal_planted_bugs() {
 #[test]
 fn a_full_session_that_does_not_say_so_is_caught() {
     let tune = |settings: &mut Settings| {
-        (settings.limits.frame_bytes, settings.limits.value_bytes) = (1 << 20, 1 << 18);
+        (settings.tuning.frame_bytes, settings.limits.value_bytes) = (1 << 20, 1 << 18);
     };
     is_caught(Bug::DroppedKeysUnreported, |seed| {
         World::run(

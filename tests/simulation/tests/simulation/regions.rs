@@ -298,7 +298,7 @@ fn anti_entropy_between_regions_stays_below_the_rate_limit() {
     const BYTES_PER_SECOND: usize = 20_000;
     const SECONDS: usize = 10;
     tuned(
-        |settings| settings.repair.cross_dc_bytes_per_second_max = BYTES_PER_SECOND as u64,
+        |settings| settings.tuning.cross_dc_bytes_per_second_max = BYTES_PER_SECOND as u64,
         async |world| {
             world.cluster.apply(&Fault::Split {
                 groups: vec![0, 1, 0, 1, 0, 1],
@@ -334,7 +334,7 @@ fn hints_for_another_region_are_compressed_and_stay_below_the_rate_limit() {
     const BYTES_PER_SECOND: u64 = 20_000;
     const KEYS: usize = 2_000;
     tuned(
-        |settings| settings.repair.cross_dc_bytes_per_second_max = BYTES_PER_SECOND,
+        |settings| settings.tuning.cross_dc_bytes_per_second_max = BYTES_PER_SECOND,
         async |world| {
             world.cluster.apply(&Fault::Split {
                 groups: vec![0, 1, 0, 1, 0, 1],

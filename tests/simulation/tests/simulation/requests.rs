@@ -120,7 +120,7 @@ fn a_member_whose_clock_is_slow_reports_it() {
 #[test]
 fn slow_requests_are_logged_with_their_id() {
     let logged = Logged::here();
-    let tune = |settings: &mut ringkeep::Settings| settings.slow_log_ms = 500;
+    let tune = |settings: &mut ringkeep::Settings| settings.tuning.slow_log_ms = 500;
     World::run(
         Plan {
             tune,

@@ -466,7 +466,7 @@ impl Plan {
                 )
                 .max(core.hlc.read(core.env.reading()))
                 .unix_ms();
-            let lifted = Time::from_unix_ms(lifted_ms + 2 * core.settings.storage.clock_lease_ms);
+            let lifted = Time::from_unix_ms(lifted_ms + 2 * core.settings.tuning.clock_lease_ms);
             recovery.floor = version_floor(&core.settings, &core.env, 0).max(lifted);
         }
         let reach = match &head {

@@ -242,7 +242,7 @@ impl Publish {
     }
 
     fn check(&self) -> Result<Deadline> {
-        let key_bytes_max = self.bucket.store.driver.settings().limits.key_bytes as usize;
+        let key_bytes_max = self.bucket.store.driver.settings().tuning.key_bytes as usize;
         if !(1..=key_bytes_max).contains(&self.channel.len()) {
             let bytes = self.channel.len();
             return Err(Error::invalid(format!(

@@ -132,7 +132,7 @@ impl Bucket {
         listener: Arc<dyn Listener>,
         deadline: Deadline,
     ) -> Result<Registration> {
-        let most = self.store.driver.settings().limits.key_bytes as usize;
+        let most = self.store.driver.settings().tuning.key_bytes as usize;
         if topic.name.len() > most || topic.name.is_empty() && !topic.is_prefix {
             let name = if topic.is_prefix {
                 "prefix"
