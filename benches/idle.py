@@ -16,8 +16,11 @@ import sys
 import threading
 import time
 
+import ringkeep
+
 ROUNDS = int(os.environ.get("BENCH_ROUNDS", "3"))
-SECONDS = os.environ.get("BENCH_SECONDS", "2")
+SECONDS = float(os.environ.get("BENCH_SECONDS", "2"))
+RATE = 2000
 CROWD = 2_000
 RATIO_MAX = 2.0
 PROGRAM = sys.argv[1]
@@ -72,9 +75,17 @@ class Crowd:
 
 def p99(address: str) -> float:
     """Returns the p99 latency of reads in milliseconds."""
-    load = [PROGRAM, "bench", "--rate", "2000", "--lasting", f"{SECONDS}s", "--json", "--connect", f"ringkeep://{address}"]
-    told = subprocess.run(load, check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-    return float(json.loads(told.stdout)["reads"]["p99_ms"])
+    latencies = []
+    with ringkeep.connect(f"ringkeep://{address}") as db:
+        db.put("key", "value")
+        began = time.monotonic()
+        for number in range(int(RATE * SECONDS)):
+            # From the moment when a read was due, so that a stall counts for all that it delays.
+            due = began + number / RATE
+            time.sleep(max(0, due - time.monotonic()))
+            db.get("key")
+            latencies.append(time.monotonic() - due)
+    return 1000 * statistics.quantiles(latencies, n=100)[98]
 
 
 def main() -> None:

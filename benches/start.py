@@ -68,7 +68,7 @@ def main() -> None:
             "put, native": [PROGRAM, "put", "k", "v", *ring],
             "get, native": [PROGRAM, "get", "k", *ring],
             "buckets, native": [PROGRAM, "buckets", *ring],
-            "error, native": [PROGRAM, "error", "TIMEOUT"],
+            "error, native": [PROGRAM, "tools", "error", "TIMEOUT"],
             "--help, native": [PROGRAM, "--help"],
             "status, wheel": [sys.executable, "-m", "ringkeep", *status],
             "status, npm": ["node", NODE, *status],

@@ -55,9 +55,9 @@ VARIABLES = {
 SPREAD = 20.0
 NEXT = """
 Try next:
-  build/prefix/bin/ringkeep demo                                    kill nodes and cut links with single keys
+  build/prefix/bin/ringkeep tools demo                              kill nodes and cut links with single keys
   build/prefix/bin/ringkeep serve --create --admin 127.0.0.1:7480   start a node with a web page at http://127.0.0.1:7480
-  build/prefix/bin/ringkeep shell                                   in another terminal: put, get and scan on that node
+  build/prefix/bin/ringkeep tools shell                             in another terminal: put and get on that node
 """
 
 

@@ -135,7 +135,7 @@ spec:
                   - |
                     if [ "${POD##*-}" -lt "$(cat /etc/ringkeep/members)" ]; then exit 0; fi
                     id=$(ringkeep status | awk -v me="$RINGKEEP_ADVERTISE" '$4 == me { print $2 }')
-                    ringkeep leave "$id"
+                    ringkeep cluster leave "$id"
           resources:
             requests:
               cpu: 500m

@@ -118,7 +118,7 @@ fn fill(into: &mut rk_error, error: &Error) -> rk_status {
     // The message of an invalid request already says what to do.
     let more = match error.kind() {
         ErrorKind::InvalidArgument | ErrorKind::NoSuchBucket => String::new(),
-        kind => format!(" (`ringkeep error {}` says more)", kind.code()),
+        kind => format!(" (`ringkeep tools error {}` says more)", kind.code()),
     };
     write_text(&mut into.message, &error.to_string(), &more);
     write_text(&mut into.request, error.request().unwrap_or_default(), "");

@@ -6,7 +6,7 @@ class RingkeepError extends Error {
   constructor(message, fields = {}) {
     super(message, fields.cause === undefined ? undefined : { cause: fields.cause })
     this.code = `RINGKEEP_${fields.code ?? new.target.kind ?? 'INTERNAL'}`
-    this.help = `ringkeep error ${this.code}`
+    this.help = `ringkeep tools error ${this.code}`
     this.retryable = fields.retryable ?? false
     this.maybeApplied = fields.maybe_applied ?? false
     this.request = fields.request ?? undefined

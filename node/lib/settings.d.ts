@@ -62,7 +62,7 @@ export interface TlsConfig {
   key?: string | undefined
   /** The certificate authority of the cluster. All certificates that it has signed are accepted. */
   ca: string
-  /** For nodes: the TOML file with the tokens of clients without a certificate. `ringkeep token` writes it. */
+  /** For nodes: the TOML file with the tokens of clients without a certificate. `ringkeep tools token` writes it. */
   tokens?: string | undefined
 }
 
@@ -193,7 +193,7 @@ export interface Settings {
   archive_caches?: boolean | undefined
   /**
    * How long all members must run a new release before the cluster uses its formats. Until then, the release can be
-   * rolled back. 0 waits for `ringkeep finish-upgrade`. Give all members the same value.
+   * rolled back. 0 waits for `ringkeep cluster finish-upgrade`. Give all members the same value.
    */
   finish_upgrade_after_ms?: number | undefined
   /** Allows unencrypted connections from other machines. Everyone on the network can then read and change the data. */

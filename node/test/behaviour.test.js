@@ -195,7 +195,7 @@ const OPERATIONS = {
     this.stores.set(as, await connect(this.fill(uri), camelCased(this.fill(settings ?? {}))))
   },
   async certificates({ path: directory }) {
-    execFileSync(process.execPath, [path.join(__dirname, '..', 'bin', 'ringkeep.js'), 'certs', this.fill(directory)])
+    execFileSync(process.execPath, [path.join(__dirname, '..', 'bin', 'ringkeep.js'), 'tools', 'certs', this.fill(directory)])
   },
   async address({ store, save }) {
     this.variables[save] = this.store(store).address

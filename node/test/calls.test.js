@@ -260,7 +260,7 @@ describe('errors', () => {
       assert.equal(error.code, `RINGKEEP_${name.replace(/(Failure)?Error$/, '').replace(/(?<=.)([A-Z])/g, '_$1').toUpperCase()}`)
       assert.equal(error.message, 'the message')
       // Node.js prints uncaught errors in this format.
-      assert.match(inspect(error), new RegExp(`help: 'ringkeep error ${error.code}'`))
+      assert.match(inspect(error), new RegExp(`help: 'ringkeep tools error ${error.code}'`))
     }
   })
 

@@ -44,7 +44,7 @@ __all__ = [
 class Error(Exception):
     """Base class of all errors. The message says what happened and what to do.
 
-    - `code`: stable error code, the same in every language. `ringkeep error CODE` explains it.
+    - `code`: stable error code, the same in every language. `ringkeep tools error CODE` explains it.
     - `retryable`: whether the same call may succeed later. Then repeat it with `retry=error.request`.
     - `maybe_applied`: whether the write may have been stored, or may still be. False guarantees that it was not.
     - `request`: names the call if a write in a strong bucket may have been stored. If the call is repeated with this
@@ -253,5 +253,5 @@ def _make(code: str, message: str, fields: dict[str, Any]) -> Error:
     """Creates the error for a code. Called by the native module."""
     error = _BY_CODE.get(code, Internal)(message, **fields)
     # Python prints notes below the message of an uncaught error.
-    error.add_note(f"`ringkeep error {code}` says what it means and what to do")
+    error.add_note(f"`ringkeep tools error {code}` says what it means and what to do")
     return error

@@ -124,7 +124,7 @@ class World(Expectations, WaitingSteps):
         self.stores[step["as"]] = self.flavour.done(self.flavour.connect(self.text(step["uri"]), **settings))
 
     def op_certificates(self, step: dict[str, Any]) -> None:
-        assert _ringkeep.run_program(["ringkeep", "certs", self.text(step["path"]), "--json"]) == 0
+        assert _ringkeep.run_program(["ringkeep", "tools", "certs", self.text(step["path"]), "--json"]) == 0
 
     def op_address(self, step: dict[str, Any]) -> None:
         self.variables[step["save"]] = self.store(step).address

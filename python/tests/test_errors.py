@@ -100,8 +100,8 @@ def test_an_operation_that_a_node_cannot_begin_is_refused_at_once(db: ringkeep.N
 def test_an_error_names_the_command_that_explains_it(db: ringkeep.Node) -> None:
     with pytest.raises(errors.NoSuchBucket) as raised:
         db.bucket("none").get("k")
-    assert raised.value.__notes__ == ["`ringkeep error NO_SUCH_BUCKET` says what it means and what to do"]
-    assert "ringkeep error" not in str(raised.value)
+    assert raised.value.__notes__ == ["`ringkeep tools error NO_SUCH_BUCKET` says what it means and what to do"]
+    assert "ringkeep tools error" not in str(raised.value)
 
 
 def test_a_message_names_the_type_of_what_is_wrong_and_never_the_value(db: ringkeep.Node) -> None:

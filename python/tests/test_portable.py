@@ -66,7 +66,7 @@ def line(process: subprocess.Popen[str]) -> str:
 
 
 def command(node: ringkeep.Node, name: str, *arguments: str) -> list[str]:
-    return [*PROGRAM, name, "--connect", f"ringkeep://{node.address}", "--timeout", "60s", *arguments]
+    return [*PROGRAM, *name.split(), "--connect", f"ringkeep://{node.address}", "--timeout", "60s", *arguments]
 
 
 def test_an_attached_process_takes_over_from_a_killed_one(start: Start, tmp_path: Path) -> None:
@@ -135,9 +135,9 @@ def test_a_script_catches_its_own_error() -> None:
 
 def test_a_backup_goes_to_a_relative_directory(node: ringkeep.Node, tmp_path: Path) -> None:
     node["key"] = b"\r\n\x1a"
-    subprocess.run(command(node, "backup", "a b"), cwd=tmp_path, capture_output=True, check=True, timeout=TIMEOUT)
+    subprocess.run(command(node, "cluster backup", "a b"), cwd=tmp_path, capture_output=True, check=True, timeout=TIMEOUT)
     del node["key"]
-    subprocess.run(command(node, "restore", "a b"), cwd=tmp_path, capture_output=True, check=True, timeout=TIMEOUT)
+    subprocess.run(command(node, "cluster restore", "a b"), cwd=tmp_path, capture_output=True, check=True, timeout=TIMEOUT)
     assert node["key"] == b"\r\n\x1a"
 
 
@@ -155,13 +155,6 @@ def test_the_command_ends_if_the_holder_of_its_lock_is_killed(node: ringkeep.Nod
     holder.kill()
     # This waits until the command has closed the pipe, too.
     holder.communicate(timeout=TIMEOUT)
-
-
-def test_a_live_view_reads_its_keys_from_a_pipe(node: ringkeep.Node, start: Start) -> None:
-    view = start(*command(node, "top"))
-    assert json.loads(line(view))
-    view.communicate("q", TIMEOUT)
-    assert view.returncode == 0
 
 
 @pytest.mark.skipif(IS_WINE, reason="Wine cannot send Ctrl-Break without a terminal; tests/windows/ring.py sends Ctrl-C")

@@ -60,9 +60,9 @@ def restore() -> None:
     with new_node() as url:
         run(url, "archive", "check")
         run(url, "put", "key", "good")
-        run(url, "backup", backup)
+        run(url, "cluster", "backup", backup)
         run(url, "put", "key", "wrong")
-        run(url, "restore", backup, "--replace")
+        run(url, "cluster", "restore", backup, "--replace")
         assert run(url, "get", "key") == "good"
 
 

@@ -257,7 +257,7 @@ class Application:
         time.sleep(20)
         if self.client.call("status")["members"] != self.replicas:
             raise Failed("a job has become a member")
-        self.kubectl("exec killed-1 -- ringkeep backup /tmp/backup --timeout 60s")
+        self.kubectl("exec killed-1 -- ringkeep cluster backup /tmp/backup --timeout 60s")
         self.kubectl("delete pods killed-1 killed-2 --force")
         self.kubectl("wait --for jsonpath={.status.phase}=Failed --timeout 120s pod/patient")
         if "RINGKEEP_CONNECT" not in self.kubectl("logs patient"):
@@ -377,7 +377,7 @@ class Servers(Application):
 
     def install(self):
         with tempfile.TemporaryDirectory() as directory:
-            subprocess.run([PROGRAM, "certs", directory], check=True, capture_output=True)
+            subprocess.run([PROGRAM, "tools", "certs", directory], check=True, capture_output=True)
             files = {"tls.crt": "member.pem", "tls.key": "member.key.pem", "ca.crt": "ca.pem"}
             options = [f"--from-file={key}={directory}/{file}" for key, file in files.items()]
             self.kubectl("create secret generic ringkeep-tls", *options)

@@ -76,7 +76,7 @@ static void every_call_on_a_closed_store_returns_closed(void) {
   GIVES(RK_CLOSED, rk_get(b, key, NULL, &e, &err));
   GIVES(RK_CLOSED, rk_read(b, key, NULL, &e, &err));
   GIVES(RK_CLOSED, rk_put(b, key, key, NULL, NULL, &err));
-  HOLDS(err.maybe_applied == 0 && strstr(err.message, "`ringkeep error CLOSED` says more") != NULL);
+  HOLDS(err.maybe_applied == 0 && strstr(err.message, "`ringkeep tools error CLOSED` says more") != NULL);
   GIVES(RK_CLOSED, rk_delete(b, key, NULL, NULL, &err));
   GIVES(RK_CLOSED, rk_merge(b, key, merge_by, "empty", NULL, NULL, &err));
   GIVES(RK_CLOSED, rk_put_many(b, &key, &key, 1, NULL, NULL, &err));

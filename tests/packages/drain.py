@@ -61,7 +61,7 @@ with tempfile.TemporaryDirectory() as directory:
         subprocess.run(command, check=True, env=pod, timeout=PATIENCE)
         assert heard(*at) == stay
     assert last.wait(PATIENCE) == 0, "a node that has left shuts down"
-    assert len(ringkeep("scan", "--keys", *at).split()) == 50
+    assert len(ringkeep("keys", "scan", "--keys", *at).split()) == 50
     for node in (first, second):
         node.terminate()
         assert node.wait(PATIENCE) == 0

@@ -147,7 +147,7 @@ async def play(cluster):
     async with cluster.step("two replicas are upgraded"):
         await cluster.deploy(NEW, count=2)
         await cluster.expect_note("version 1 stays in use until")
-        code, output = await cluster.command("finish-upgrade")
+        code, output = await cluster.command("cluster", "finish-upgrade")
         assert code != 0 and "does not support version 2" in output, output
     async with cluster.step("all are upgraded"):
         await cluster.deploy(NEW, count=1)
@@ -166,7 +166,7 @@ async def play(cluster):
                 await cluster.serving[0].call("wait_archived")
 
     async with cluster.step("the upgrade is finished"):
-        code, output = await cluster.command("finish-upgrade")
+        code, output = await cluster.command("cluster", "finish-upgrade")
         assert code == 0, output
     assert cluster.has_new_format()
 

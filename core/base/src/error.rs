@@ -387,7 +387,7 @@ impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // This is what a panic and a failing `main` print.
         let code = self.0.kind.code();
-        write!(f, "{code}({self}; `ringkeep error {code}` says more)")
+        write!(f, "{code}({self}; `ringkeep tools error {code}` says more)")
     }
 }
 
@@ -409,7 +409,7 @@ mod tests {
         let error = Error::new(ErrorKind::Timeout, "late").during("put");
         assert_eq!(
             format!("{error:?}"),
-            "TIMEOUT(put: late; `ringkeep error TIMEOUT` says more)"
+            "TIMEOUT(put: late; `ringkeep tools error TIMEOUT` says more)"
         );
     }
 

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 
 /// The text that replaces a secret.
 pub(crate) const HIDDEN: &str = "<hidden>";
-/// The length of a token from `ringkeep token`, and of a line of PEM.
+/// The length of a token from `ringkeep tools token`, and of a line of PEM.
 const ENCODED_MIN: usize = 64;
 
 /// Replaces everything that looks like a secret: PEM text, long runs of hexadecimal digits or base64, the

@@ -172,7 +172,7 @@ define_settings! {
         /// Archives the values of buckets that evict, too. Otherwise they come back empty.
         archive_caches: bool = false;
         /// How long all members must run a new release before the cluster uses its formats. Until then, the release
-        /// can be rolled back. 0 waits for `ringkeep finish-upgrade`. Give all members the same value.
+        /// can be rolled back. 0 waits for `ringkeep cluster finish-upgrade`. Give all members the same value.
         finish_upgrade_after_ms: u64 = 604_800_000, 0..=3_650 * TIMEOUT_MS_MAX;
         /// Allows unencrypted connections from other machines. Everyone on the network can then read and
         /// change the data.

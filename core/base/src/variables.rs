@@ -149,7 +149,7 @@ fn unknown<'a>(variable: &str, known: impl Iterator<Item = &'a String>) -> Strin
         .filter(|(similarity, _)| *similarity > SIMILARITY_MIN)
     {
         Some((_, name)) => format!("unknown variable. Did you mean {name}?"),
-        None => "unknown variable. `ringkeep settings` lists all settings".to_owned(),
+        None => "unknown variable. `ringkeep tools settings` lists all settings".to_owned(),
     }
 }
 
@@ -275,8 +275,11 @@ mod tests {
             ("RINGKEEP_SECERT", "Did you mean RINGKEEP_SECRET?"),
             ("RINGKEEP_EPHEMERIAL", "Did you mean RINGKEEP_EPHEMERAL?"),
             ("RINGKEEP_CONECT", "Did you mean RINGKEEP_CONNECT?"),
-            ("RINGKEEP_PORT", "`ringkeep settings` lists all settings"),
-            ("RINGKEEP_", "`ringkeep settings` lists all settings"),
+            (
+                "RINGKEEP_PORT",
+                "`ringkeep tools settings` lists all settings",
+            ),
+            ("RINGKEEP_", "`ringkeep tools settings` lists all settings"),
         ] {
             let error = settings(None, &[(variable, "7400")]).unwrap_err();
             assert_eq!(

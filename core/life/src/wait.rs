@@ -70,12 +70,12 @@ impl fmt::Display for Wait {
             Self::Lag(lag) => write!(
                 f,
                 "the missing members, because the archive lacks their writes of {} s. Start them again, or run \
-                 \"ringkeep recover\" to go on without those writes",
+                 \"ringkeep cluster recover\" to go on without those writes",
                 lag.as_secs()
             ),
             Self::OtherSeeds => f.write_str(
                 "the archive, whose cluster has other seeds and has not closed. Give each cluster its own archive. If \
-                 that cluster is gone for good, run \"ringkeep recover\"",
+                 that cluster is gone for good, run \"ringkeep cluster recover\"",
             ),
             Self::Survivors => f.write_str("the running members of the archive's cluster to admit it"),
             Self::Archive => f.write_str("an answer of the archive"),

@@ -66,7 +66,7 @@ impl NextEpoch {
         self.restoring = self.restoring.iter().filter_map(follow).collect();
         if self.restoring.len() >= RESTORES_MAX {
             return Err(Error::invalid(format!(
-                "{RESTORES_MAX} restores have not finished: give them up with \"ringkeep repair\""
+                "{RESTORES_MAX} restores have not finished: give them up with \"ringkeep cluster repair\""
             )));
         }
         self.restoring.insert(id);

@@ -120,7 +120,7 @@ impl Topology {
             "upgrade the node".to_owned()
         } else {
             format!(
-                "first run a release that supports versions {version} and {}, and `ringkeep finish-upgrade`",
+                "first run a release that supports versions {version} and {}, and `ringkeep cluster finish-upgrade`",
                 versions.least
             )
         };

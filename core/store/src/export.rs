@@ -125,7 +125,7 @@ impl Bucket {
             {
                 return Err(Error::invalid(format!(
                     "the key {:?} holds a hash, list, set or stream of a Redis client, which an export cannot \
-                    contain: use `ringkeep backup`",
+                    contain: use `ringkeep cluster backup`",
                     String::from_utf8_lossy(&item.key)
                 )));
             }

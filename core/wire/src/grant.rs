@@ -38,7 +38,7 @@ impl Token {
         if text.is_empty() || text.len() > Self::BYTES_MAX {
             let length = text.len();
             return Err(Error::invalid(format!(
-                "a token has 1 to {} bytes, not {length}: create one with `ringkeep token`",
+                "a token has 1 to {} bytes, not {length}: create one with `ringkeep tools token`",
                 Self::BYTES_MAX
             )));
         }

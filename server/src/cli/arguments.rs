@@ -7,12 +7,12 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use ringkeep_base::settings::check_path;
 
-use ringkeep::{Client, Error};
+use ringkeep::{Client, Env, Error};
 
 use super::archive::{self, Archive, Moment};
 use super::buckets::Buckets;
 use super::duration;
-use super::keys::{Append, Delete, Get, Incr, Level, Put, Scan, Watch};
+use super::keys::{Append, Delete, Get, Incr, Put, Scan, Watch};
 use super::lock::Lock;
 use super::queues::Queues;
 
@@ -34,7 +34,12 @@ pub(super) fn without_empty_variables(command: clap::Command) -> clap::Command {
 
 /// Replicated key-value store: runs a node, and sends commands to a cluster.
 #[derive(Debug, Parser)]
-#[command(name = "ringkeep", version, max_term_width = 110)]
+#[command(
+    name = "ringkeep",
+    version,
+    max_term_width = 110,
+    disable_help_subcommand = true
+)]
 #[command(
     after_help = "Exit codes: 0 done, 1 the key is absent or a condition does not hold, 2 wrong usage or \
                   settings, 3 failed, 4 failed without effect and may succeed later."
@@ -56,23 +61,26 @@ pub(super) enum Command {
                       reached, 4 if another process holds the lock, 126 or 127 if the command cannot be run."
     )]
     Lock(Lock),
+    /// Print a new secret, which encrypts and authenticates the connections of a cluster.
+    Secret(Common),
+    /// Try a bucket, list or verify the points in time of an archive, or wait until all writes are archived.
+    Archive(Archive),
+    /// A shell, a demo, certificates, tokens, and help with errors and settings.
+    #[command(subcommand)]
+    Tools(Tool),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Tool {
     /// Start an interactive shell for cluster commands, with history and completion of commands, buckets and
     /// keys.
     Shell(ClientOptions),
     /// Run three nodes under load in this process; press keys to kill, disconnect and restore them.
     Demo(Demo),
-    /// Print a new secret, which encrypts and authenticates the connections of a cluster.
-    Secret(Common),
     /// Create a test certificate authority and one certificate per role.
     Certs(Certs),
     /// Create a token for clients without a certificate, and print it.
     Token(Token),
-    /// Back up the whole cluster to a directory or a bucket.
-    Backup(Backup),
-    /// Load a backup, or a point in time of an archive.
-    Restore(Restore),
-    /// Try a bucket, list or verify the points in time of an archive, or wait until all writes are archived.
-    Archive(Archive),
     /// Explain an error and what to do about it.
     Error(ErrorCode),
     /// Print all settings of a node, with their defaults and trade-offs.
@@ -90,30 +98,46 @@ pub(super) enum RingCommand {
     Put(Put),
     /// Delete a key.
     Delete(Delete),
-    /// Add to a counter and print the sum.
-    Incr(Incr),
-    /// Append to a value.
-    Append(Append),
-    /// Print keys and values in key order.
-    Scan(Scan),
-    /// Print keys and values, and then their changes until interrupted.
-    Watch(Watch),
-    /// Show which nodes store a key, what each replica holds and what reads would return now.
-    Explain(Explain),
+    /// Scan, watch, count up, append to and explain keys.
+    #[command(subcommand)]
+    Keys(KeyCommand),
     /// Show the members and the health of the cluster.
     Status(ClientOptions),
     /// Wait until the cluster is healthy, so that any one node may stop.
     Wait(ClientOptions),
-    /// Watch members, pending hints, moving partitions and latency.
-    Top(Top),
-    /// Show the owners of each partition, and its leader in a strong bucket.
-    Ring(Ring),
-    /// Print cluster events until interrupted.
-    Events(Events),
+    /// Back up, restore, repair and recover the cluster, and manage its members.
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     /// Show the length and the age of each queue. List, retry and discard dead jobs.
     Queues(Queues),
     /// List, create, change, clear and drop buckets.
     Buckets(Buckets),
+    /// Export a bucket as JSON lines.
+    Export(Export),
+    /// Import exported JSON lines into a bucket, as new writes.
+    Import(Import),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum KeyCommand {
+    /// Print keys and values in key order.
+    Scan(Scan),
+    /// Print keys and values, and then their changes until interrupted.
+    Watch(Watch),
+    /// Add to a counter and print the sum.
+    Incr(Incr),
+    /// Append to a value.
+    Append(Append),
+    /// Show which nodes store a key, what each replica holds and what reads would return now.
+    Explain(Explain),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ClusterCommand {
+    /// Show the owners of each partition, and its leader in a strong bucket.
+    Ring(Ring),
+    /// Print cluster events until interrupted.
+    Events(Events),
     /// Compare the replicas of eventual buckets and repair differences. Strong buckets need no repair.
     Repair(Repair),
     /// Change the capacity or location of a member.
@@ -127,27 +151,21 @@ pub(super) enum RingCommand {
     Recover(Recover),
     /// Use the formats of the new release now. It can then no longer be rolled back.
     FinishUpgrade(ClientOptions),
-    /// Export a bucket as JSON lines.
-    Export(Export),
-    /// Import exported JSON lines into a bucket, as new writes.
-    Import(Import),
-    /// Send reads and writes at a constant rate and report their latency.
-    Bench(Bench),
+    /// Back up the whole cluster to a directory or a bucket.
+    Backup(Backup),
+    /// Load a backup, or a point in time of an archive.
+    Restore(Restore),
 }
 
 impl Command {
     /// The directory whose node this command runs, unless another process does.
     pub(super) fn directory(&self) -> Option<PathBuf> {
         let client = match self {
-            Self::Ring(command)
-                if !matches!(command, RingCommand::Leave(_) | RingCommand::Wait(_)) =>
-            {
-                command.client()
+            Self::Ring(RingCommand::Cluster(ClusterCommand::Leave(_)) | RingCommand::Wait(_)) => {
+                return None;
             }
-            Self::Lock(Lock { client, .. })
-            | Self::Shell(client)
-            | Self::Backup(Backup { client, .. })
-            | Self::Restore(Restore { client, .. }) => client,
+            Self::Ring(command) => command.client(),
+            Self::Lock(Lock { client, .. }) | Self::Tools(Tool::Shell(client)) => client,
             _ => return None,
         };
         client.path.clone()
@@ -158,17 +176,18 @@ impl Command {
         match self {
             Self::Serve(serve) => serve.json,
             Self::Ring(command) => command.client().json,
-            Self::Lock(Lock { client, .. }) | Self::Shell(client) => client.json,
-            Self::Demo(demo) => demo.json,
-            Self::Certs(Certs { common, .. })
-            | Self::Token(Token { common, .. })
-            | Self::Error(ErrorCode { common, .. })
-            | Self::Secret(common)
-            | Self::Settings(common)
-            | Self::Completions(Completions { common, .. }) => common.json,
-            Self::Backup(Backup { client, .. })
-            | Self::Restore(Restore { client, .. })
-            | Self::Archive(Archive { client, .. }) => client.json,
+            Self::Lock(Lock { client, .. })
+            | Self::Archive(Archive { client, .. })
+            | Self::Tools(Tool::Shell(client)) => client.json,
+            Self::Tools(Tool::Demo(demo)) => demo.json,
+            Self::Secret(common)
+            | Self::Tools(
+                Tool::Certs(Certs { common, .. })
+                | Tool::Token(Token { common, .. })
+                | Tool::Error(ErrorCode { common, .. })
+                | Tool::Settings(common)
+                | Tool::Completions(Completions { common, .. }),
+            ) => common.json,
         }
     }
 }
@@ -176,11 +195,24 @@ impl Command {
 impl RingCommand {
     /// Connects for this command. If it repeats another one, that may have been applied, whatever happens now.
     pub(super) async fn connect(&self, options: &ClientOptions) -> Result<Client, Error> {
+        if let Self::Cluster(
+            ClusterCommand::Backup(Backup { target: place, .. })
+            | ClusterCommand::Restore(Restore { source: place, .. }),
+        ) = self
+        {
+            // A wrong URL is refused without a cluster.
+            ringkeep_store::open_archive(
+                place,
+                None,
+                &Env::system(tokio::runtime::Handle::current())?,
+            )?;
+        }
         let request = match self {
             Self::Put(Put { repeat, .. })
             | Self::Delete(Delete { repeat, .. })
-            | Self::Incr(Incr { repeat, .. })
-            | Self::Append(Append { repeat, .. }) => repeat.retry.clone(),
+            | Self::Keys(
+                KeyCommand::Incr(Incr { repeat, .. }) | KeyCommand::Append(Append { repeat, .. }),
+            ) => repeat.retry.clone(),
             _ => None,
         };
         let repeated = |error: Error| {
@@ -196,30 +228,31 @@ impl RingCommand {
             Self::Get(Get { client, .. })
             | Self::Put(Put { client, .. })
             | Self::Delete(Delete { client, .. })
-            | Self::Incr(Incr { client, .. })
-            | Self::Append(Append { client, .. })
-            | Self::Scan(Scan { client, .. })
-            | Self::Watch(Watch { client, .. })
-            | Self::Explain(Explain { client, .. })
-            | Self::Status(client)
-            | Self::Wait(client)
-            | Self::Top(Top { client, .. })
-            | Self::Ring(Ring { client, .. })
-            | Self::Recover(Recover { client, .. })
-            | Self::FinishUpgrade(client)
-            | Self::Events(Events { client, .. })
             | Self::Queues(Queues { client, .. })
             | Self::Buckets(Buckets { client, .. })
-            | Self::Repair(Repair { client, .. })
-            | Self::Alter(Alter { client, .. })
-            | Self::Leave(Leave { client, .. })
-            | Self::Remove(Remove {
-                member: Member { client, .. },
-                ..
-            })
             | Self::Export(Export { client, .. })
             | Self::Import(Import { client, .. })
-            | Self::Bench(Bench { client, .. }) => client,
+            | Self::Status(client)
+            | Self::Wait(client)
+            | Self::Keys(
+                KeyCommand::Scan(Scan { client, .. })
+                | KeyCommand::Watch(Watch { client, .. })
+                | KeyCommand::Incr(Incr { client, .. })
+                | KeyCommand::Append(Append { client, .. })
+                | KeyCommand::Explain(Explain { client, .. }),
+            )
+            | Self::Cluster(
+                ClusterCommand::Ring(Ring { client, .. })
+                | ClusterCommand::Events(Events { client, .. })
+                | ClusterCommand::Repair(Repair { client, .. })
+                | ClusterCommand::Alter(Alter { client, .. })
+                | ClusterCommand::Leave(Leave { client, .. })
+                | ClusterCommand::Recover(Recover { client, .. })
+                | ClusterCommand::Backup(Backup { client, .. })
+                | ClusterCommand::Restore(Restore { client, .. })
+                | ClusterCommand::FinishUpgrade(client),
+            ) => client,
+            Self::Cluster(ClusterCommand::Remove(remove)) => &remove.member.client,
         }
     }
 }
@@ -322,18 +355,6 @@ pub(super) struct Events {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct Top {
-    /// Exit after this number of updates.
-    #[arg(long)]
-    pub(super) limit: Option<u64>,
-    /// Time between two updates.
-    #[arg(long, value_parser = duration::parse, value_name = "TIME", default_value = "1s")]
-    pub(super) every: Duration,
-    #[command(flatten)]
-    pub(super) client: ClientOptions,
-}
-
-#[derive(Args, Debug)]
 pub(super) struct Repair {
     /// Repair only this eventual bucket.
     pub(super) bucket: Option<String>,
@@ -413,29 +434,6 @@ pub(super) struct Import {
     /// Bucket name.
     #[arg(short, long, default_value = "default")]
     pub(super) bucket: String,
-    #[command(flatten)]
-    pub(super) client: ClientOptions,
-}
-
-#[derive(Args, Debug)]
-pub(super) struct Bench {
-    /// Requests per second. The rate does not depend on their latency.
-    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
-    pub(super) rate: u64,
-    /// Duration of the benchmark.
-    #[arg(long, value_parser = duration::parse, value_name = "TIME", default_value = "10s")]
-    pub(super) lasting: Duration,
-    /// Percentage of reads. The other requests are writes.
-    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u8).range(0..=100))]
-    pub(super) reads: u8,
-    /// Number of keys, named `bench:0` and so on. They are not deleted afterwards.
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(super) keys: u64,
-    /// Size of each value in bytes.
-    #[arg(long, default_value_t = 100, value_name = "BYTES")]
-    pub(super) size: usize,
-    #[command(flatten)]
-    pub(super) level: Level,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }

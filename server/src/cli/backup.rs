@@ -1,55 +1,30 @@
-//! `ringkeep backup` and `restore`. This process writes or reads the archive itself.
+//! `ringkeep cluster backup` and `restore`. This process writes or reads the archive itself.
 
-use ringkeep::{AdminOperation, BackupOptions, Env, RestoreOptions, Variables};
-use tokio::runtime::{Builder, Handle};
+use ringkeep::{AdminOperation, BackupOptions, Client, RestoreOptions, Variables};
 
-use super::arguments::{Backup, ClientOptions, Restore};
+use super::arguments::{Backup, Restore};
 use super::outcome::Outcome;
 use super::output::Output;
-use super::{archive, connect, tasks};
+use super::{archive, tasks};
 
-pub(super) fn backup(Backup { target, client }: Backup) -> Outcome {
-    let secret = archive::secret(&Variables::new(std::env::vars_os()));
-    run(&target.clone(), &client, |_| {
-        AdminOperation::Backup(BackupOptions { target, secret })
-    })
+pub(super) async fn backup(client: Client, out: Output, backup: Backup) -> Outcome {
+    let operation = AdminOperation::Backup(BackupOptions {
+        target: backup.target,
+        secret: archive::secret(&Variables::new(std::env::vars_os())),
+    });
+    tasks::follow(client.start_task(operation).await?, out, None).await
 }
 
-pub(super) fn restore(restore: Restore) -> Outcome {
-    let operation = |env: &Env| {
-        AdminOperation::Restore(RestoreOptions {
-            source: Some(restore.source.clone()),
-            secret: archive::secret(&Variables::new(std::env::vars_os())),
-            at_ms: restore.at.map(|moment| moment.unix_ms(env)),
-            bucket: restore.bucket,
-            prefix: restore.prefix,
-            into: restore.into,
-            replace: restore.replace,
-            dry_run: restore.dry_run,
-        })
-    };
-    run(&restore.source, &restore.client, operation)
-}
-
-fn run(
-    place: &str,
-    client: &ClientOptions,
-    operation: impl FnOnce(&Env) -> AdminOperation,
-) -> Outcome {
-    Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(async {
-            let env = Env::system(Handle::current())?;
-            // A wrong URL is refused without a cluster.
-            ringkeep_store::open_archive(place, None, &env)?;
-            let operation = operation(&env);
-            let store = connect(client).await?;
-            tasks::follow(
-                store.start_task(operation).await?,
-                Output::new(client.json),
-                None,
-            )
-            .await
-        })
+pub(super) async fn restore(client: Client, out: Output, restore: Restore) -> Outcome {
+    let operation = AdminOperation::Restore(RestoreOptions {
+        source: Some(restore.source),
+        secret: archive::secret(&Variables::new(std::env::vars_os())),
+        at_ms: restore.at.map(|moment| moment.unix_ms(client.env())),
+        bucket: restore.bucket,
+        prefix: restore.prefix,
+        into: restore.into,
+        replace: restore.replace,
+        dry_run: restore.dry_run,
+    });
+    tasks::follow(client.start_task(operation).await?, out, None).await
 }

@@ -254,7 +254,7 @@ mod tests {
             ("get --json ", Some("key"), None),
             ("buckets clear ", Some("name"), None),
             ("buckets drop ", Some("name"), None),
-            ("leave ", Some("id"), None),
+            ("cluster leave ", Some("id"), None),
             ("get k more ", None, None),
         ] {
             let candidates = at(line);

@@ -1,4 +1,4 @@
-//! `ringkeep demo`: three nodes in this process, with customers at each. An order gets its number from a
+//! `ringkeep tools demo`: three nodes in this process, with customers at each. An order gets its number from a
 //! counter in a strong bucket. Shopping carts are in an eventual bucket. The user kills, disconnects and
 //! restores nodes: orders then need a majority, while every node that runs changes carts.
 

@@ -1,4 +1,4 @@
-//! `ringkeep error`: explains error codes from the documentation, which is built into the program.
+//! `ringkeep tools error`: explains error codes from the documentation, which is built into the program.
 
 use ringkeep::ErrorKind;
 use serde_json::json;

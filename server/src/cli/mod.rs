@@ -5,7 +5,6 @@
 mod archive;
 mod arguments;
 mod backup;
-mod bench;
 mod buckets;
 mod cluster;
 mod completion;
@@ -26,7 +25,6 @@ mod settings;
 mod shell;
 mod tasks;
 mod terminal;
-mod top;
 mod wait;
 
 use std::ffi::OsString;
@@ -37,7 +35,10 @@ use ringkeep_base::settings::pem_text;
 use ringkeep_store::{Replacement, remote};
 use tokio::runtime::Builder;
 
-use arguments::{Arguments, ClientOptions, Command, RingCommand, without_empty_variables};
+use arguments::{
+    Arguments, ClientOptions, ClusterCommand, Command, KeyCommand, RingCommand, Tool,
+    without_empty_variables,
+};
 use buckets::BucketCommand;
 use outcome::{Failure, Outcome};
 use output::Output;
@@ -76,10 +77,7 @@ fn carry_out(command: Command) -> Outcome {
         Command::Serve(serve) => serve::run(&serve),
         Command::Ring(command) => {
             // A single-threaded runtime, because starting threads would take longer than most commands.
-            let mut runtime = match &command {
-                RingCommand::Bench(_) => Builder::new_multi_thread(),
-                _ => Builder::new_current_thread(),
-            };
+            let mut runtime = Builder::new_current_thread();
             runtime.enable_all().build()?.block_on(async {
                 let options = command.client();
                 if let RingCommand::Wait(options) = &command {
@@ -105,17 +103,15 @@ fn carry_out(command: Command) -> Outcome {
             })
         }
         Command::Lock(lock) => lock::run(&lock),
-        Command::Shell(options) => shell::run(&options),
-        Command::Demo(demo) => demo::run(&demo),
+        Command::Tools(Tool::Shell(options)) => shell::run(&options),
+        Command::Tools(Tool::Demo(demo)) => demo::run(&demo),
         Command::Secret(common) => secrets::secret(&common),
-        Command::Certs(certs) => secrets::certs(&certs),
-        Command::Token(token) => secrets::token(&token),
-        Command::Backup(backup) => backup::backup(backup),
-        Command::Restore(restore) => backup::restore(restore),
+        Command::Tools(Tool::Certs(certs)) => secrets::certs(&certs),
+        Command::Tools(Tool::Token(token)) => secrets::token(&token),
         Command::Archive(archive) => archive::run(&archive),
-        Command::Error(code) => errors::explain(&code),
-        Command::Settings(common) => reference::print(&common),
-        Command::Completions(asked) => {
+        Command::Tools(Tool::Error(code)) => errors::explain(&code),
+        Command::Tools(Tool::Settings(common)) => reference::print(&common),
+        Command::Tools(Tool::Completions(asked)) => {
             let out = Output::new(asked.common.json);
             let mut script = Vec::new();
             clap_complete::generate(
@@ -138,19 +134,26 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
         RingCommand::Get(get) => keys::get(client, out, get).await,
         RingCommand::Put(put) => keys::put(client, out, put).await,
         RingCommand::Delete(delete) => keys::delete(client, out, delete).await,
-        RingCommand::Incr(incr) => keys::incr(client, out, incr).await,
-        RingCommand::Append(append) => keys::append(client, out, append).await,
-        RingCommand::Scan(scan) => keys::scan(client, out, scan).await,
-        RingCommand::Watch(watch) => keys::watch(client, out, watch).await,
-        RingCommand::Explain(key) => cluster::explain(client, out, &key).await,
+        RingCommand::Keys(KeyCommand::Incr(incr)) => keys::incr(client, out, incr).await,
+        RingCommand::Keys(KeyCommand::Append(append)) => keys::append(client, out, append).await,
+        RingCommand::Keys(KeyCommand::Scan(scan)) => keys::scan(client, out, scan).await,
+        RingCommand::Keys(KeyCommand::Watch(watch)) => keys::watch(client, out, watch).await,
+        RingCommand::Keys(KeyCommand::Explain(key)) => cluster::explain(client, out, &key).await,
         RingCommand::Status(_) => cluster::status(client, out).await,
         RingCommand::Wait(options) => wait::run(Some(client), out, &options).await,
-        RingCommand::Top(top) => top::run(client, out, &top).await,
-        RingCommand::Ring(ring) => cluster::ring(client, out, &ring).await,
-        RingCommand::Events(events) => cluster::events(client, out, &events).await,
         RingCommand::Queues(queues) => queues::run(client, out, &queues).await,
         RingCommand::Buckets(buckets) => buckets::run(client, out, buckets).await,
-        RingCommand::Repair(repair) => {
+        RingCommand::Export(export) => keys::export(client, out, &export).await,
+        RingCommand::Import(import) => keys::import(client, out, &import).await,
+        RingCommand::Cluster(command) => administer(client, out, command).await,
+    }
+}
+
+async fn administer(client: Client, out: Output, command: ClusterCommand) -> Outcome {
+    match command {
+        ClusterCommand::Ring(ring) => cluster::ring(client, out, &ring).await,
+        ClusterCommand::Events(events) => cluster::events(client, out, &events).await,
+        ClusterCommand::Repair(repair) => {
             let patience = repair.client.timeout;
             tasks::follow(
                 client.repair(repair.bucket.as_deref()).await?,
@@ -159,14 +162,14 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
             )
             .await
         }
-        RingCommand::Alter(alter) => tasks::alter(&client, out, &alter).await,
-        RingCommand::Leave(leave) => tasks::leave(client, out, leave).await,
-        RingCommand::Remove(remove) => tasks::remove(&client, out, &remove).await,
-        RingCommand::Recover(recover) => tasks::recover(&client, out, recover.yes).await,
-        RingCommand::FinishUpgrade(_) => tasks::finish_upgrade(&client, out).await,
-        RingCommand::Export(export) => keys::export(client, out, &export).await,
-        RingCommand::Import(import) => keys::import(client, out, &import).await,
-        RingCommand::Bench(bench) => bench::run(client, out, bench).await,
+        ClusterCommand::Alter(alter) => tasks::alter(&client, out, &alter).await,
+        ClusterCommand::Leave(leave) => tasks::leave(client, out, leave).await,
+        ClusterCommand::Remove(remove) => tasks::remove(&client, out, &remove).await,
+        ClusterCommand::Recover(recover) => tasks::recover(&client, out, recover.yes).await,
+        ClusterCommand::FinishUpgrade(_) => tasks::finish_upgrade(&client, out).await,
+
+        ClusterCommand::Backup(asked) => backup::backup(client, out, asked).await,
+        ClusterCommand::Restore(asked) => backup::restore(client, out, asked).await,
     }
 }
 

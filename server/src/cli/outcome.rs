@@ -94,7 +94,7 @@ impl Failure {
                 // The message of an invalid request already says what to do.
                 let more = match error.kind() {
                     ErrorKind::InvalidArgument | ErrorKind::NoSuchBucket => String::new(),
-                    kind => format!("; `ringkeep error {}` says more", kind.code()),
+                    kind => format!("; `ringkeep tools error {}` says more", kind.code()),
                 };
                 vec![format!("{error}{maybe}{more}")]
             }

@@ -1,4 +1,4 @@
-//! `ringkeep settings`: prints all settings with their defaults and trade-offs. The output is a settings file
+//! `ringkeep tools settings`: prints all settings with their defaults and trade-offs. The output is a settings file
 //! in which every line is a comment. A test keeps docs/SETTINGS.md equal to the same list.
 
 use ringkeep::Settings;

@@ -43,7 +43,7 @@ fn random() -> Result<String, Error> {
     Ok(ringkeep_base::hex::encode(&bytes))
 }
 
-/// `ringkeep certs`: creates a certificate authority with one certificate per role, or a certificate for one
+/// `ringkeep tools certs`: creates a certificate authority with one certificate per role, or a certificate for one
 /// member.
 pub(super) fn certs(certs: &Certs) -> Outcome {
     let directory = &certs.directory;
@@ -161,7 +161,7 @@ fn io_error(path: &Path, error: io::Error) -> Error {
     Error::io(path.display(), error)
 }
 
-/// `ringkeep token`: creates a token, adds its hash to the nodes' token file and prints the token once.
+/// `ringkeep tools token`: creates a token, adds its hash to the nodes' token file and prints the token once.
 pub(super) fn token(token: &Token) -> Outcome {
     let out = Output::new(token.common.json);
     let known = match fs::read_to_string(&token.file) {

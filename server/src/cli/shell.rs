@@ -1,4 +1,4 @@
-//! `ringkeep shell`: runs cluster commands line by line over one connection. Without a terminal, lines are
+//! `ringkeep tools shell`: runs cluster commands line by line over one connection. Without a terminal, lines are
 //! read from a pipe and the first error ends the shell. A missing key is not an error.
 
 use std::io::{self, IsTerminal};
@@ -13,7 +13,9 @@ use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 use tokio::runtime::Builder;
 
-use super::arguments::{ClientOptions, RingCommand, without_empty_variables};
+use super::arguments::{
+    ClientOptions, ClusterCommand, KeyCommand, RingCommand, without_empty_variables,
+};
 use super::completion::Completion;
 use super::keys::named_file;
 use super::outcome::{Failure, Outcome};
@@ -133,9 +135,13 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
         Input::Exit => return Ok(true),
         Input::Ring(command) => *command,
     };
+    if let RingCommand::Cluster(ClusterCommand::Backup(_) | ClusterCommand::Restore(_)) = command {
+        let text = "Ctrl-C could not stop this command here: run it outside the shell";
+        return Err(Failure::Usage(vec![text.to_owned()]));
+    }
     let reads_input = match &command {
         RingCommand::Put(put) => put.value.is_none(),
-        RingCommand::Append(append) => append.value.is_none(),
+        RingCommand::Keys(KeyCommand::Append(append)) => append.value.is_none(),
         _ => false,
     };
     if reads_input {
@@ -175,12 +181,11 @@ fn own_options(
     given: &ClientOptions,
     shell: &ClientOptions,
 ) -> ClientOptions {
-    let typed = |name: &str| {
-        let source = matches
-            .subcommand()
-            .and_then(|(_, matches)| matches.value_source(name));
-        source == Some(ValueSource::CommandLine)
-    };
+    let mut innermost = matches;
+    while let Some((_, inner)) = innermost.subcommand() {
+        innermost = inner;
+    }
+    let typed = |name: &str| innermost.value_source(name) == Some(ValueSource::CommandLine);
     ClientOptions {
         connect: if typed("connect") {
             given.connect.clone()

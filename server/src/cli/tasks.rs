@@ -103,7 +103,7 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
             };
             if may_be_permanent {
                 let text = format!(
-                    "this node is not ephemeral, so it could not join again: run `ringkeep leave {id}`"
+                    "this node is not ephemeral, so it could not join again: run `ringkeep cluster leave {id}`"
                 );
                 return Err(Error::invalid(text).into());
             }

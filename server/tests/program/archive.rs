@@ -76,7 +76,7 @@ impl Site {
     fn restore(&self, node: &Serving, options: &[&str]) -> Ran {
         self.run(
             Some(node),
-            &[&["restore", self.url.as_str()][..], options].concat(),
+            &[&["cluster", "restore", self.url.as_str()][..], options].concat(),
         )
     }
 
@@ -151,7 +151,7 @@ fn a_bad_release_is_undone_or_its_victims_are_loaded_beside_the_present_data() {
             run(&["put", key, "wrong"]);
         }
         let restore = |options: &[&str]| {
-            let point = ["restore", "--at", &before, "--bucket", bucket];
+            let point = ["cluster", "restore", "--at", &before, "--bucket", bucket];
             site.run(Some(&node), &[&point, options].concat())
         };
         let present = run(&["export"]);
@@ -190,7 +190,7 @@ fn a_check_tries_a_place_and_a_backup_never_overwrites_an_archive() {
     let node = site.serve_with_keys();
     site.archived(&node);
     assert_fails(
-        &site.run(Some(&node), &["backup", &site.url]),
+        &site.run(Some(&node), &["cluster", "backup", &site.url]),
         2,
         &["already has"],
     );
@@ -212,7 +212,7 @@ fn an_archive_is_restored_into_a_cluster_with_other_partitions_and_bucket_ids() 
         &[],
     );
     assert_fails(
-        &other.run(&["restore", "absent"]),
+        &other.run(&["cluster", "restore", "absent"]),
         2,
         &["no archive or backup"],
     );
@@ -289,7 +289,7 @@ fn a_wrong_secret_and_a_damaged_segment_are_refused_before_anything_changes() {
     for arguments in [
         &["archive", "list"][..],
         &["archive", "verify"],
-        &["restore"],
+        &["cluster", "restore"],
     ] {
         let mut command = other.command(arguments);
         command
@@ -337,7 +337,7 @@ fn the_writes_that_a_dead_member_has_set_aside_are_listed_and_restored() {
     survivor.run(&["put", "k", "v"]).ok();
     let ids = lost.map(|node| node.id.clone());
 
-    let recovered = survivor.run(&["recover", "--yes"]);
+    let recovered = survivor.run(&["cluster", "recover", "--yes"]);
     assert_eq!(recovered.code, 0, "{recovered:?}");
     contains(
         &recovered.err,
@@ -354,7 +354,7 @@ fn the_writes_that_a_dead_member_has_set_aside_are_listed_and_restored() {
     let url = urls.next().unwrap();
     survivor.run(&["delete", "k"]).ok();
     survivor.run(&["put", "later", "stays"]).ok();
-    site.run(Some(&survivor), &["restore", "--replace", url])
+    site.run(Some(&survivor), &["cluster", "restore", "--replace", url])
         .ok();
     assert_eq!(get(&survivor, "default", "later"), "stays");
     assert_eq!(get(&survivor, "default", "k"), "v");

@@ -1,4 +1,4 @@
-//! Tests `ringkeep backup` and `restore` with real processes: under transfers between accounts, with a
+//! Tests `ringkeep cluster backup` and `restore` with real processes: under transfers between accounts, with a
 //! member that dies, and with damage.
 
 use std::os::unix::fs::PermissionsExt;
@@ -156,7 +156,7 @@ async fn finish_backup(bank: &Bucket, backup: Stalled) {
 async fn restored_transfers(backup: &str) -> i64 {
     let new = Serving::start(&["--create", "--set", "partitions=8"]);
     contains(
-        &new.run(&["restore", backup]).ok(),
+        &new.run(&["cluster", "restore", backup]).ok(),
         &["restore done: 1000 keys"],
     );
     let mut scan = connect(&new)
@@ -204,13 +204,15 @@ async fn transactions_are_whole_in_a_backup_although_writes_go_on_and_the_leader
     finish_backup(&bank, backup).await;
     assert!(restored_transfers(&path("first")).await >= 20);
 
-    let partition = nodes[0].run(&["explain", &account(0), "--json"]).json()["partition"]
+    let partition = nodes[0]
+        .run(&["keys", "explain", &account(0), "--json"])
+        .json()["partition"]
         .as_u64()
         .unwrap();
     let backup = begin_backup(&nodes[0], &path("second")).await;
     transfers(&bank, 5).await;
     let leader = (0..2_000).find_map(|_| {
-        let ring = nodes[0].run(&["ring", "--json"]).json();
+        let ring = nodes[0].run(&["cluster", "ring", "--json"]).json();
         nodes.iter().position(|node| {
             ring[usize::try_from(partition).unwrap()]["leader"] == node.id.as_str()
         })
@@ -252,13 +254,13 @@ async fn a_backup_restores_settings_siblings_expiry_times_and_counters_with_grea
     old.run(&["put", "cart", "eggs", "-b", "carts", "--ttl", "2h"])
         .ok();
     old.run(&["put", "ada", "token", "-b", "sessions"]).ok();
-    old.run(&["incr", "visits"]).ok();
+    old.run(&["keys", "incr", "visits"]).ok();
     let bucket = connect(&old).await.default_bucket();
     bucket
         .put(&b"\xff\x00"[..], Bytes::from(vec![0xfe; 8 << 20]))
         .await
         .unwrap();
-    let progress = old.run(&["backup", &file, "--json"]);
+    let progress = old.run(&["cluster", "backup", &file, "--json"]);
     contains(&progress.err, &["\"progress\":1.0"]);
     assert_eq!(progress.json()["done"], "backup");
     assert_eq!(
@@ -271,11 +273,11 @@ async fn a_backup_restores_settings_siblings_expiry_times_and_counters_with_grea
     // The new cluster issues later versions than the old one can, even with a clock that is ahead.
     let new = Serving::start(&["--create"]);
     contains(
-        &new.run(&["restore", &file, "--json"]).err,
+        &new.run(&["cluster", "restore", &file, "--json"]).err,
         &["\"progress\":1.0"],
     );
     assert!(contents(&new) == before);
-    assert_eq!(new.run(&["incr", "visits"]).ok().trim(), "2");
+    assert_eq!(new.run(&["keys", "incr", "visits"]).ok().trim(), "2");
     let later = bucket.lock("later").await.unwrap().fence();
     let first = connect(&new)
         .await
@@ -286,7 +288,10 @@ async fn a_backup_restores_settings_siblings_expiry_times_and_counters_with_grea
         .fence();
     assert!(first > later && later > fence);
     new.until_healthy(1);
-    contains(&new.run(&["restore", &file]).err, &["already has data"]);
+    contains(
+        &new.run(&["cluster", "restore", &file]).err,
+        &["already has data"],
+    );
 }
 
 #[test]
@@ -296,21 +301,24 @@ fn a_damaged_backup_or_another_kind_of_bucket_changes_nothing() {
     let old = Serving::start(&SMALL);
     old.run(&["buckets", "create", "other"]).ok();
     old.run(&["put", "k", "value"]).ok();
-    old.run(&["backup", &backup]).ok();
+    old.run(&["cluster", "backup", &backup]).ok();
     contains(
-        &old.run(&["backup", &backup]).err,
+        &old.run(&["cluster", "backup", &backup]).err,
         &["already has a backup"],
     );
-    contains(&old.run(&["backup", "-"]).err, &["use export"]);
+    contains(&old.run(&["cluster", "backup", "-"]).err, &["use export"]);
     let eventual = Serving::start(&["--create", "--set", "kind=eventual"]);
-    contains(&eventual.run(&["restore", &backup]).err, &["kind=strong"]);
+    contains(
+        &eventual.run(&["cluster", "restore", &backup]).err,
+        &["kind=strong"],
+    );
 
     for segment in std::fs::read_dir(folder.path().join("backup/segments")).unwrap() {
         std::fs::write(segment.unwrap().path(), "short").unwrap();
     }
     let new = Serving::start(&SMALL);
     new.run(&["put", "k", "present"]).ok();
-    let refused = new.run(&["restore", &backup, "--replace"]);
+    let refused = new.run(&["cluster", "restore", &backup, "--replace"]);
     assert!(
         refused.code == 3 && refused.err.contains("truncated"),
         "{refused:?}"
@@ -334,7 +342,7 @@ async fn an_unfinished_restore_is_reported_after_one_of_other_keys_until_a_repai
     let old = Serving::start(&SMALL);
     old.run(&["put", "short", "v"]).ok();
     old.run(&["put", "long", "a long value"]).ok();
-    old.run(&["backup", &backup]).ok();
+    old.run(&["cluster", "backup", &backup]).ok();
     // The program does not know this limit.
     let new = Serving::start(&[
         "--create",
@@ -343,12 +351,17 @@ async fn an_unfinished_restore_is_reported_after_one_of_other_keys_until_a_repai
         "--set",
         "limits.value_bytes=8",
     ]);
-    assert_eq!(new.run(&["restore", &backup, "--prefix", "long"]).code, 3);
-    new.run(&["restore", &backup, "--prefix", "short"]).ok();
+    assert_eq!(
+        new.run(&["cluster", "restore", &backup, "--prefix", "long"])
+            .code,
+        3
+    );
+    new.run(&["cluster", "restore", &backup, "--prefix", "short"])
+        .ok();
     let topology = connect(&new).await.topology().unwrap();
     assert_eq!(topology.restoring.len(), 1);
     assert!(reports_a_restore(&new));
-    new.run(&["repair"]).ok();
+    new.run(&["cluster", "repair"]).ok();
     new.until_healthy(1);
 }
 
@@ -360,7 +373,7 @@ async fn a_stalled_restore_cannot_go_on_after_its_repetition() {
         let node = Serving::start(&[&SMALL[..], &["--set", kind]].concat());
         let client = connect(&node).await;
         open_accounts(&client).await;
-        node.run(&["backup", &backup]).ok();
+        node.run(&["cluster", "backup", &backup]).ok();
         let restore = ringkeep::AdminOperation::Restore(RestoreOptions {
             replace: true,
             ..RestoreOptions::new(&backup)
@@ -368,7 +381,7 @@ async fn a_stalled_restore_cannot_go_on_after_its_repetition() {
         let is_writing =
             |detail: &str| detail.contains(" unchanged") && !detail.contains(" 0 unchanged");
         let stalled = Stalled::after(&node, restore, is_writing).await;
-        node.run(&["restore", &backup, "--replace"]).ok();
+        node.run(&["cluster", "restore", &backup, "--replace"]).ok();
         node.until_healthy(1);
         let bank = client.default_bucket();
         let last = account(ACCOUNTS - 1);
@@ -392,9 +405,9 @@ async fn an_unfinished_backup_cannot_be_restored_but_repeated() {
         ErrorKind::Canceled
     );
     contains(
-        &node.run(&["restore", &backup, "--replace"]).err,
+        &node.run(&["cluster", "restore", &backup, "--replace"]).err,
         &["no complete point"],
     );
-    node.run(&["backup", &backup]).ok();
+    node.run(&["cluster", "backup", &backup]).ok();
     assert_eq!(restored_transfers(&backup).await, 0);
 }

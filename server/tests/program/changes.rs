@@ -11,7 +11,15 @@ fn a_member_is_given_a_larger_share_and_another_place() {
         .map(|location| Serving::start(&["--seeds", &first.address, "--location", location]));
     first.until_healthy(4);
     let id = others[2].id.as_str();
-    let altered = ["alter", id, "--capacity", "3", "--location", "cloud/eu/e"];
+    let altered = [
+        "cluster",
+        "alter",
+        id,
+        "--capacity",
+        "3",
+        "--location",
+        "cloud/eu/e",
+    ];
     contains(&first.run(&altered).ok(), &["alter done"]);
     // With three replicas on four members, each owns a quarter of the data, and none can own more than a
     // third.
@@ -22,7 +30,9 @@ fn a_member_is_given_a_larger_share_and_another_place() {
     };
     assert!((0..2_000).any(holds_more), "{:?}", first.run(&["status"]));
     contains(
-        &first.run(&["alter", id, "--location", "cloud/us/a"]).ok(),
+        &first
+            .run(&["cluster", "alter", id, "--location", "cloud/us/a"])
+            .ok(),
         &["alter done"],
     );
     // The first replicas go to different data centres, so the only member there owns one replica of each
@@ -35,11 +45,11 @@ fn a_member_is_given_a_larger_share_and_another_place() {
     assert!((0..2_000).any(holds_again), "{:?}", first.run(&["status"]));
     let alone = Serving::start(&["--create", "--location", "cloud/eu/a"]);
     alone.run(&["put", "k", "v"]).ok();
-    let refused = alone.run(&["alter", &alone.id, "--location", "cloud/us/a"]);
+    let refused = alone.run(&["cluster", "alter", &alone.id, "--location", "cloud/us/a"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     contains(&refused.err, &["last node"]);
     assert_eq!(
-        first.run(&["alter", id]).code,
+        first.run(&["cluster", "alter", id]).code,
         2,
         "the command names no change"
     );
@@ -81,7 +91,7 @@ fn a_bucket_is_cleared_and_stays_with_its_rules() {
         node.run(&["buckets", "clear", "carts"]).ok(),
         "2 keys deleted\n"
     );
-    assert_eq!(node.run(&["scan", "-b", "carts"]).ok(), "");
+    assert_eq!(node.run(&["keys", "scan", "-b", "carts"]).ok(), "");
     assert_eq!(
         node.run(&["get", "k"]).ok(),
         "v",
@@ -96,16 +106,7 @@ fn a_bucket_is_cleared_and_stays_with_its_rules() {
         node.run(&["buckets", "--json"]).json()[1]["ttl_ms"],
         3_600_000
     );
-    node.run(&[
-        "bench",
-        "--bucket",
-        "carts",
-        "--keys",
-        "600",
-        "--lasting",
-        "100ms",
-    ])
-    .ok();
+    node.fill("carts", 600);
     let known = progress(&node, &["buckets", "clear", "carts"]);
     assert!(known.is_sorted(), "{known:?}");
     let nowhere = node.run(&["buckets", "clear", "nowhere", "--timeout", "10s"]);
@@ -141,7 +142,7 @@ fn an_ephemeral_node_leaves_through_its_directory() {
     let path = folder.path().to_str().unwrap();
     let first = Serving::start(&["--create"]);
     assert_eq!(
-        first.run(&["leave", "--path", path]).code,
+        first.run(&["cluster", "leave", "--path", path]).code,
         2,
         "no node has the directory"
     );
@@ -157,14 +158,14 @@ fn an_ephemeral_node_leaves_through_its_directory() {
     first.until_healthy(2);
     assert!(
         first
-            .run(&["leave", "--path", path])
+            .run(&["cluster", "leave", "--path", path])
             .ok()
             .contains("leave done")
     );
     first.until_healthy(1);
     assert!(
         first
-            .run(&["leave", "--path", path])
+            .run(&["cluster", "leave", "--path", path])
             .ok()
             .contains("not a member")
     );

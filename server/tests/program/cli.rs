@@ -43,9 +43,13 @@ fn keys_are_stored_shown_and_deleted() {
         (&"2".into(), &receipt["version"])
     );
     assert!(shown["values"][0]["expires"].as_u64().is_some());
-    assert_eq!(node.run(&["scan"]).ok(), "from input\t\u{1}\n\nk\t2\n");
     assert_eq!(
-        node.run(&["scan", "k", "--keys", "--limit", "1"]).ok(),
+        node.run(&["keys", "scan"]).ok(),
+        "from input\t\u{1}\n\nk\t2\n"
+    );
+    assert_eq!(
+        node.run(&["keys", "scan", "k", "--keys", "--limit", "1"])
+            .ok(),
         "k\n"
     );
     assert_eq!(node.run(&["delete", "k"]).ok(), "");
@@ -153,14 +157,16 @@ fn a_ring_is_looked_into_and_members_come_and_go() {
         Some(2)
     );
     contains(
-        &first.run(&["ring"]).ok(),
+        &first.run(&["cluster", "ring"]).ok(),
         &["partition", "leader", &first.id],
     );
     first
         .run(&["buckets", "create", "carts", "--kind", "eventual"])
         .ok();
     let leads = |bucket: &str| {
-        let ring = first.run(&["ring", "--bucket", bucket, "--json"]).json();
+        let ring = first
+            .run(&["cluster", "ring", "--bucket", bucket, "--json"])
+            .json();
         let partitions = ring.as_array().unwrap();
         assert!(partitions.len() == 256 && partitions[0]["owners"].as_array().unwrap().len() == 2);
         partitions
@@ -172,24 +178,30 @@ fn a_ring_is_looked_into_and_members_come_and_go() {
     // The other member may store the write a moment later.
     let has_both = |_| {
         first
-            .run(&["explain", "k"])
+            .run(&["keys", "explain", "k"])
             .ok()
             .contains("r=2 answers value")
     };
     assert!(
         (0..2_000).any(has_both),
         "{:?}",
-        first.run(&["explain", "k"])
+        first.run(&["keys", "explain", "k"])
     );
-    contains(&first.run(&["explain", "k"]).ok(), &["partition", "leader"]);
+    contains(
+        &first.run(&["keys", "explain", "k"]).ok(),
+        &["partition", "leader"],
+    );
     assert_eq!(
-        first.run(&["explain", "k", "--json"]).json()["replicas"]
+        first.run(&["keys", "explain", "k", "--json"]).json()["replicas"]
             .as_array()
             .map(Vec::len),
         Some(2)
     );
-    contains(&first.run(&["repair"]).ok(), &["repair done"]);
-    contains(&first.run(&["leave", &second.id]).ok(), &["leave done"]);
+    contains(&first.run(&["cluster", "repair"]).ok(), &["repair done"]);
+    contains(
+        &first.run(&["cluster", "leave", &second.id]).ok(),
+        &["leave done"],
+    );
     assert_eq!(
         second.exit_code(),
         Some(0),
@@ -198,9 +210,12 @@ fn a_ring_is_looked_into_and_members_come_and_go() {
     let mut third = Serving::start(&["--seeds", &first.address]);
     first.until_healthy(2);
     assert_eq!(third.terminate(), Some(0));
-    contains(&first.run(&["remove", &third.id]).ok(), &["remove done"]);
+    contains(
+        &first.run(&["cluster", "remove", &third.id]).ok(),
+        &["remove done"],
+    );
     assert_eq!(first.run(&["get", "k"]).ok(), "v");
-    assert_eq!(first.run(&["remove", "nobody"]).code, 2);
+    assert_eq!(first.run(&["cluster", "remove", "nobody"]).code, 2);
 }
 
 #[test]
@@ -231,11 +246,14 @@ fn a_bucket_is_exported_and_imported() {
         .run_with(&["import", "-", "-b", "copy", "--json"], lines.as_bytes())
         .json();
     assert_eq!((&done["keys"], &done["values"]), (&2.into(), &2.into()));
-    assert_eq!(other.run(&["scan", "-b", "copy"]).ok(), "a\t1\nb\t2\n");
+    assert_eq!(
+        other.run(&["keys", "scan", "-b", "copy"]).ok(),
+        "a\t1\nb\t2\n"
+    );
     other
         .run_with(&["import"], br#"{"key":"short","value":"form"}"#)
         .ok();
-    assert_eq!(other.run(&["scan"]).ok(), "short\tform\n");
+    assert_eq!(other.run(&["keys", "scan"]).ok(), "short\tform\n");
     for line in ["{}", r#"{"key":"","values":[{"value":"1"}]}"#] {
         let wrong = other.run_with(&["import"], format!("{lines}{line}").as_bytes());
         assert_eq!(wrong.code, 2);
@@ -264,23 +282,26 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let made = |arguments: &[&str]| Ran::from(command(arguments).output().unwrap());
-    contains(&made(&["certs", &path("certs")]).ok(), &["tls.cert="]);
+    contains(
+        &made(&["tools", "certs", &path("certs")]).ok(),
+        &["tls.cert="],
+    );
     assert_eq!(
-        made(&["certs", &path("certs")]).code,
+        made(&["tools", "certs", &path("certs")]).code,
         3,
         "existing files are not overwritten"
     );
     let file = path("tokens.toml");
     let token = made(&[
-        "token", "ops", "--role", "admin", "--bucket", "carts", "--file", &file,
+        "tools", "token", "ops", "--role", "admin", "--bucket", "carts", "--file", &file,
     ])
     .ok();
     assert_eq!(
-        made(&["token", "ops", "--role", "reader", "--file", &file]).code,
+        made(&["tools", "token", "ops", "--role", "reader", "--file", &file]).code,
         2,
         "the token exists already"
     );
-    let writer = made(&["token", "app", "--role", "writer", "--file", &file]).ok();
+    let writer = made(&["tools", "token", "app", "--role", "writer", "--file", &file]).ok();
     let settings = ["ca=ca.pem", "cert=member.pem", "key=member.key.pem"].map(|setting| {
         let (name, file) = setting.split_once('=').unwrap();
         format!("tls.{name}={}", path(&format!("certs/{file}")))
@@ -312,6 +333,7 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
     contains(
         &connect(
             &[
+                "cluster",
                 "backup",
                 tempfile::tempdir().unwrap().path().to_str().unwrap(),
             ],
@@ -324,8 +346,11 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
     // The node accepts a certificate that is valid for this member only, without a restart.
     let status = connect(&["status", "--json"], token.trim()).json();
     let id = status["members"][0]["id"].as_str().unwrap();
-    made(&["certs", &path("certs"), "--node", id]).ok();
-    assert_eq!(made(&["certs", &path("certs"), "--node", "../x"]).code, 2);
+    made(&["tools", "certs", &path("certs"), "--node", id]).ok();
+    assert_eq!(
+        made(&["tools", "certs", &path("certs"), "--node", "../x"]).code,
+        2
+    );
     for end in ["pem", "key.pem"] {
         std::fs::copy(
             path(&format!("certs/{id}.{end}")),
@@ -355,19 +380,19 @@ fn every_error_is_explained_where_it_is_met() {
     let is_told = |_| {
         nobody()
             .err
-            .contains("`ringkeep error QUORUM_UNAVAILABLE` says more")
+            .contains("`ringkeep tools error QUORUM_UNAVAILABLE` says more")
     };
     assert!((0..50).any(is_told), "{:?}", nobody());
     contains(
-        &run(&["error", "QUORUM_UNAVAILABLE"]).ok(),
+        &run(&["tools", "error", "QUORUM_UNAVAILABLE"]).ok(),
         &["Too few owners", "Try again"],
     );
     contains(
-        &run(&["error", "rk_timeout", "--json", "--timeout", "1s"]).ok(),
+        &run(&["tools", "error", "rk_timeout", "--json", "--timeout", "1s"]).ok(),
         &["\"TIMEOUT\"", "deadline"],
     );
-    assert_eq!(run(&["error"]).ok().lines().count(), 20);
-    let unknown = run(&["error", "HICCUP"]);
+    assert_eq!(run(&["tools", "error"]).ok().lines().count(), 20);
+    let unknown = run(&["tools", "error", "HICCUP"]);
     assert_eq!(unknown.code, 2);
     contains(&unknown.err, &["HICCUP", "TIMEOUT"]);
 }
@@ -375,10 +400,10 @@ fn every_error_is_explained_where_it_is_met() {
 #[test]
 fn every_setting_is_printed_with_its_default() {
     contains(
-        &run(&["settings"]).ok(),
+        &run(&["tools", "settings"]).ok(),
         &["\n#partitions = 256", "# Accepts 1 to 16384."],
     );
-    let settings = run(&["settings", "--json"]).json();
+    let settings = run(&["tools", "settings", "--json"]).json();
     let timeout = settings
         .as_array()
         .unwrap()
@@ -388,40 +413,12 @@ fn every_setting_is_printed_with_its_default() {
 }
 
 #[test]
-fn bench_sends_at_the_given_rate_and_reports_percentiles() {
-    let node = Serving::start(&["--create"]);
-    let load = [
-        "bench",
-        "--rate",
-        "500",
-        "--lasting",
-        "400ms",
-        "--keys",
-        "10",
-        "--reads",
-        "50",
-        "--json",
-    ];
-    let result = node.run(&load).json();
-    let done = |kind: &str| result[kind]["done"].as_u64().unwrap();
-    assert_eq!(done("reads") + done("writes"), 200, "{result}");
-    assert!(
-        result["reads"]["p99_9_ms"].as_f64() <= result["reads"]["max_ms"].as_f64(),
-        "{result}"
-    );
-    assert_eq!(
-        node.run(&["scan", "bench:", "--keys"]).ok().lines().count(),
-        10
-    );
-    contains(&node.run(&load[..9]).ok(), &["a second", "99.9%", "#"]);
-    let nowhere = node.run(&["bench", "--bucket", "nowhere"]);
-    assert_eq!(nowhere.code, 2, "{nowhere:?}");
-}
-
-#[test]
 fn lines_from_a_pipe_are_a_script_that_its_first_failure_ends() {
     let node = Serving::start(&["--create"]);
-    let done = node.run_with(&["shell"], b"put 'a key' value\nget absent\nget 'a key'\n");
+    let done = node.run_with(
+        &["tools", "shell"],
+        b"put 'a key' value\nget absent\nget 'a key'\n",
+    );
     assert_eq!(done.ok(), "value");
     for (line, code) in [
         ("get k -b nowhere", 2),
@@ -431,7 +428,10 @@ fn lines_from_a_pipe_are_a_script_that_its_first_failure_ends() {
         ("export /dev/null", 2),
         ("get k", 0),
     ] {
-        let ended = node.run_with(&["shell"], format!("{line}\nput after x\n").as_bytes());
+        let ended = node.run_with(
+            &["tools", "shell"],
+            format!("{line}\nput after x\n").as_bytes(),
+        );
         assert_eq!(ended.code, code, "{line}: {ended:?}");
         assert_eq!(
             node.run(&["get", "after"]).code,
@@ -439,30 +439,6 @@ fn lines_from_a_pipe_are_a_script_that_its_first_failure_ends() {
             "{line}"
         );
     }
-}
-
-#[test]
-fn top_shows_the_load_of_each_member() {
-    let node = Serving::start(&["--create"]);
-    let mut top = node
-        .command(&["top", "--json", "--every", "200ms"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let busy = BufReader::new(top.stdout.take().unwrap())
-        .lines()
-        .take(100)
-        .any(|line| {
-            node.run(&["put", "k", "v"]).ok();
-            let view: Value = serde_json::from_str(&line.unwrap()).unwrap();
-            let member = &view["members"][0];
-            assert_eq!(member["id"], node.id.as_str());
-            member["operations_per_second"].as_f64() > Some(0.0)
-                && member["p99_ms"].as_f64() > Some(0.0)
-        });
-    assert!(busy, "`top` showed no write");
-    // A closed output is not an error.
-    assert_eq!(top.wait().unwrap().code(), Some(0));
 }
 
 #[test]
@@ -553,7 +529,11 @@ fn wrong_usage_and_absent_rings_have_their_exit_codes() {
     let help = run(&["--help"]);
     contains(
         &help.ok(),
-        &["serve", "backup", "Exit codes: 0 done, 1 the key is absent"],
+        &[
+            "serve",
+            "cluster",
+            "Exit codes: 0 done, 1 the key is absent",
+        ],
     );
     for wrong in [
         &["gett", "k"][..],
@@ -630,7 +610,8 @@ fn with_a_write_under_way() -> (Serving, Serving, std::process::Child) {
     node.run(&["put", "before", "v"]).ok();
     // Find a key whose requests go to this node first.
     let is_first = |key: &String| {
-        node.run(&["explain", key, "--json"]).json()["replicas"][0]["id"] == node.id.as_str()
+        node.run(&["keys", "explain", key, "--json"]).json()["replicas"][0]["id"]
+            == node.id.as_str()
     };
     let key = (0..100)
         .map(|number| format!("k{number}"))
@@ -683,7 +664,7 @@ fn watch_prints_present_values_and_then_changes() {
     let node = Serving::start(&["--create"]);
     node.run(&["put", "job:1", "new"]).ok();
     let mut watch = node
-        .command(&["watch", "job:", "--limit", "3"])
+        .command(&["keys", "watch", "job:", "--limit", "3"])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -698,7 +679,7 @@ fn watch_prints_present_values_and_then_changes() {
     assert_eq!(lines.collect::<Vec<_>>(), ["job:1"]);
     assert!(watch.wait().unwrap().success());
     let change = node
-        .run(&["watch", "--key", "job:2", "--limit", "1", "--json"])
+        .run(&["keys", "watch", "--key", "job:2", "--limit", "1", "--json"])
         .json();
     assert!(
         change["value"] == "two" && change["version"].is_string(),
@@ -709,7 +690,7 @@ fn watch_prints_present_values_and_then_changes() {
 #[test]
 fn events_are_printed_as_lines_of_json() {
     let node = Serving::start(&["--create"]);
-    let events = ["events", "--limit", "2", "--json"];
+    let events = ["cluster", "events", "--limit", "2", "--json"];
     let mut events = node
         .command(&events)
         .stdout(Stdio::piped())
@@ -756,25 +737,28 @@ fn long_operations_report_their_progress() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let node = Serving::start(&["--create", "--path", &path("data")]);
-    assert!(!progress(&node, &["bench", "--keys", "2000", "--lasting", "100ms"]).is_empty());
+    node.fill("default", 2_000);
     for long in ["export", "import"] {
         // The progress of an export is unknown until the keys have been counted.
         let known = progress(&node, &[long, &path("lines")]);
         assert!(known.is_sorted(), "{long}: {known:?}");
     }
     assert_eq!(
-        progress(&node, &["backup", &path("backup")]).last(),
+        progress(&node, &["cluster", "backup", &path("backup")]).last(),
         Some(&1.0)
     );
     let other = Serving::start(&["--create"]);
-    progress(&other, &["restore", &path("backup")]);
+    progress(&other, &["cluster", "restore", &path("backup")]);
     for way in ["leave", "remove"] {
         let mut second = Serving::start(&["--seeds", &node.address]);
         node.until_healthy(2);
         if way == "remove" {
             assert_eq!(second.terminate(), Some(0));
         }
-        assert!(!progress(&node, &[way, &second.id]).is_empty(), "{way}");
+        assert!(
+            !progress(&node, &["cluster", way, &second.id]).is_empty(),
+            "{way}"
+        );
     }
 }
 
@@ -829,7 +813,7 @@ async fn queues_are_shown_and_come_back_from_a_backup_file() {
     let _held = client.default_bucket().queue("mail").claim().await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup").display().to_string();
-    old.run(&["backup", &file]).ok();
+    old.run(&["cluster", "backup", &file]).ok();
     // Only jobs keep a cluster from being restored.
     let used = ringkeep::Client::connect(&new.uri(), client.env().clone())
         .await
@@ -837,9 +821,12 @@ async fn queues_are_shown_and_come_back_from_a_backup_file() {
         .default_bucket()
         .queue("mail");
     used.push("old").await.unwrap();
-    contains(&new.run(&["restore", &file]).err, &["already has jobs"]);
+    contains(
+        &new.run(&["cluster", "restore", &file]).err,
+        &["already has jobs"],
+    );
     used.claim().await.unwrap().unwrap().done().await.unwrap();
-    new.run(&["restore", &file]).ok();
+    new.run(&["cluster", "restore", &file]).ok();
     contains(&new.run(&["queues"]).ok(), &["WAITING", "default  mail"]);
     let fetched: Value = serde_json::from_str(
         old.fetch("/api/v1/queues")
@@ -855,5 +842,5 @@ async fn queues_are_shown_and_come_back_from_a_backup_file() {
             "{shown}"
         );
     }
-    assert_eq!(new.run(&["scan"]).ok(), "");
+    assert_eq!(new.run(&["keys", "scan"]).ok(), "");
 }

@@ -136,7 +136,7 @@ fn redis_cli_speaks_tls_and_does_what_its_certificate_allows() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     assert!(
-        command(&["certs", folder.path().to_str().unwrap()])
+        command(&["tools", "certs", folder.path().to_str().unwrap()])
             .stdout(Stdio::null())
             .status()
             .unwrap()

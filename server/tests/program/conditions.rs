@@ -46,7 +46,7 @@ fn a_write_is_refused_if_its_condition_does_not_hold() {
 fn commands_that_count_at_the_same_time_get_different_numbers() {
     let node = Serving::start(&["--create"]);
     let counting = [(); 8].map(|()| {
-        node.command(&["incr", "visits"])
+        node.command(&["keys", "incr", "visits"])
             .stdout(Stdio::piped())
             .spawn()
             .unwrap()
@@ -57,16 +57,16 @@ fn commands_that_count_at_the_same_time_get_different_numbers() {
     });
     numbers.sort_unstable();
     assert_eq!(numbers, [1, 2, 3, 4, 5, 6, 7, 8]);
-    assert_eq!(node.run(&["incr", "visits", "-10"]).ok(), "-2\n");
+    assert_eq!(node.run(&["keys", "incr", "visits", "-10"]).ok(), "-2\n");
     assert_eq!(
-        node.run(&["incr", "visits", "5", "--json"]).json()["value"],
+        node.run(&["keys", "incr", "visits", "5", "--json"]).json()["value"],
         3
     );
-    node.run(&["incr", "limit", "--ttl", "1h"]).ok();
+    node.run(&["keys", "incr", "limit", "--ttl", "1h"]).ok();
     assert!(node.run(&["get", "limit", "--json"]).json()["values"][0]["expires"].is_u64());
     node.run(&["put", "name", "Ada"]).ok();
     assert_eq!(
-        node.run(&["incr", "name"]).code,
+        node.run(&["keys", "incr", "name"]).code,
         2,
         "the value is not a number"
     );
@@ -75,14 +75,15 @@ fn commands_that_count_at_the_same_time_get_different_numbers() {
 #[test]
 fn text_is_appended_from_the_command_line_and_from_a_pipe() {
     let node = Serving::start(&["--create"]);
-    assert_eq!(node.run(&["append", "log", "one\n"]).ok(), "");
-    node.run_with(&["append", "log"], b"two\n").ok();
+    assert_eq!(node.run(&["keys", "append", "log", "one\n"]).ok(), "");
+    node.run_with(&["keys", "append", "log"], b"two\n").ok();
     assert_eq!(
-        node.run(&["append", "log", "three\n", "--json"]).json()["length"],
+        node.run(&["keys", "append", "log", "three\n", "--json"])
+            .json()["length"],
         14
     );
     assert_eq!(node.run(&["get", "log"]).ok(), "one\ntwo\nthree\n");
-    let script = node.run_with(&["shell"], b"append log\nput after x\n");
+    let script = node.run_with(&["tools", "shell"], b"keys append log\nput after x\n");
     assert_eq!(
         script.code, 2,
         "the lines of a script are commands, not values: {script:?}"
@@ -101,7 +102,7 @@ fn an_increment_that_was_not_confirmed_is_repeated_without_counting_twice() {
     }
     signal(other.process(), "-STOP");
     let lost = keys.iter().find_map(|key| {
-        let failed = node.run(&["incr", key, "--timeout", "1s", "--json"]);
+        let failed = node.run(&["keys", "incr", key, "--timeout", "1s", "--json"]);
         let error: Value = serde_json::from_str(&failed.err).unwrap();
         error["request"]
             .as_str()
@@ -109,7 +110,7 @@ fn an_increment_that_was_not_confirmed_is_repeated_without_counting_twice() {
     });
     signal(other.process(), "-CONT");
     let (key, request) = lost.unwrap();
-    let again: [&str; 4] = ["incr", key, "--retry", &request];
+    let again = ["keys", "incr", key, "--retry", &request];
     assert!(
         (0..100).any(|_| node.run(&again).code == 0),
         "{:?}",
@@ -117,9 +118,10 @@ fn an_increment_that_was_not_confirmed_is_repeated_without_counting_twice() {
     );
     assert_eq!(node.run(&again).ok(), "1\n");
     assert_eq!(
-        node.run(&["append", key, "1", "--retry", &request]).code,
+        node.run(&["keys", "append", key, "1", "--retry", &request])
+            .code,
         3,
         "this is another command, and the first one may have been applied"
     );
-    assert_eq!(node.run(&["incr", key]).ok(), "2\n");
+    assert_eq!(node.run(&["keys", "incr", key]).ok(), "2\n");
 }

@@ -1,4 +1,4 @@
-//! Tests `ringkeep demo`: what customers of strong and eventual buckets can do while nodes fail.
+//! Tests `ringkeep tools demo`: what customers of strong and eventual buckets can do while nodes fail.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -14,7 +14,7 @@ fn serves(view: &Value, node: usize, kind: &str) -> bool {
 
 #[test]
 fn orders_need_a_majority_and_carts_do_not() {
-    let mut demo = command(&["demo", "--json"])
+    let mut demo = command(&["tools", "demo", "--json"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

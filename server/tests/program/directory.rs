@@ -46,12 +46,12 @@ async fn commands_reach_an_open_and_a_closed_directory() {
     let node = Node::open(settings, env).await.unwrap();
     add_dead_jobs(&node).await;
     run(path, "wait", 0);
-    assert_eq!(run(path, "incr visits", 0), "1\n");
+    assert_eq!(run(path, "keys incr visits", 0), "1\n");
     let table = run(path, "queues dead mail", 0);
     contains(&table, &["<b>no server</b>", r"\u{1b}[2J"]);
     node.close(None).await.unwrap();
 
-    assert_eq!(run(path, "incr visits", 0), "2\n");
+    assert_eq!(run(path, "keys incr visits", 0), "2\n");
     let id = table.split_whitespace().nth(4).unwrap();
     contains(
         &run(path, &format!("queues show mail {id}"), 0),
@@ -88,7 +88,7 @@ async fn a_command_gives_way_to_an_application_and_goes_on() {
     run(folder.path(), "put k first", 0);
     let mut command = Command::new(PROGRAM);
     command
-        .args(["watch", "--path"])
+        .args(["keys", "watch", "--path"])
         .arg(folder.path())
         .stdout(std::process::Stdio::piped());
     let mut watch = command.spawn().unwrap();

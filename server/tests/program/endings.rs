@@ -37,6 +37,7 @@ fn an_error_in_a_token_file_does_not_quote_the_file() {
     let file = folder.path().join("tokens.toml");
     std::fs::write(&file, "[shop]\ntoken = hunter2\n").unwrap();
     let refused = run(&[
+        "tools",
         "token",
         "web",
         "--role",
@@ -103,8 +104,7 @@ fn an_export_that_fails_or_is_interrupted_leaves_the_one_before() {
 #[test]
 fn a_clear_that_is_interrupted_says_how_far_it_came() {
     let node = Serving::start(&["--create"]);
-    node.run(&["bench", "--keys", "1000", "--lasting", "100ms"])
-        .ok();
+    node.fill("default", 1_000);
     // Fill the pipe, so that the command blocks when it reports progress for the first time, after 256 keys.
     let (result, mut full) = std::io::pipe().unwrap();
     rustix::io::ioctl_fionbio(&full, true).unwrap();
@@ -116,7 +116,7 @@ fn a_clear_that_is_interrupted_says_how_far_it_came() {
         .spawn()
         .unwrap();
     // This is the 113th key in order, and 64 keys are deleted at a time.
-    let has_begun = |_| node.run(&["get", "bench:2"]).code == 1;
+    let has_begun = |_| node.run(&["get", "key:2"]).code == 1;
     assert!((0..2_000).any(has_begun), "the clear did not start");
     signal(clear.id(), "-INT");
     let result = std::io::read_to_string(result).unwrap();
@@ -124,7 +124,7 @@ fn a_clear_that_is_interrupted_says_how_far_it_came() {
     let last: Value = serde_json::from_str(result.lines().next_back().unwrap()).unwrap();
     assert_eq!(last["interrupted"], "clear");
     let deleted = last["keys"].as_u64().unwrap();
-    let left = node.run(&["scan", "--keys"]).ok().lines().count();
+    let left = node.run(&["keys", "scan", "--keys"]).ok().lines().count();
     assert!(
         deleted >= 64 && left > 0 && deleted + left as u64 <= 1_000,
         "{last}, but {left} keys are left"
@@ -132,27 +132,10 @@ fn a_clear_that_is_interrupted_says_how_far_it_came() {
 }
 
 #[test]
-fn top_can_be_quit_while_a_member_is_paused() {
-    let node = Serving::start(&["--create"]);
-    let mut top = node.command(&["top", "--json", "--every", "0"]);
-    let mut top = top
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut views = BufReader::new(top.stdout.take().unwrap()).lines();
-    assert!(views.next().is_some());
-    signal(node.process(), "-STOP");
-    top.stdin.take().unwrap().write_all(b"q").unwrap();
-    views.for_each(drop);
-    assert_eq!(top.wait().unwrap().code(), Some(0));
-}
-
-#[test]
 fn a_script_ends_when_it_is_interrupted() {
     let node = Serving::start(&["--create"]);
     // If the tests run in the background, they may ignore SIGINT, and child processes inherit that.
-    let shell = node.command(&["shell"]);
+    let shell = node.command(&["tools", "shell"]);
     let mut heeding = Command::new("env");
     heeding
         .arg("--default-signal=INT")
@@ -168,7 +151,7 @@ fn a_script_ends_when_it_is_interrupted() {
         .stdin
         .take()
         .unwrap()
-        .write_all(b"top --limit 2 --every 10s\nput after x\n")
+        .write_all(b"put before x\nkeys watch\nput after x\n")
         .unwrap();
     let mut views = BufReader::new(shell.stdout.take().unwrap()).lines();
     assert!(views.next().is_some());

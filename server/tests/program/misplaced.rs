@@ -7,7 +7,7 @@ use crate::serving::{Ran, Serving};
 fn no_message_shows_a_secret_that_was_given_in_the_wrong_place() {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
-    run(&["certs", &file("")]).ok();
+    run(&["tools", "certs", &file("")]).ok();
     let key = std::fs::read_to_string(file("member.key.pem")).unwrap();
     let line = key.lines().nth(1).unwrap();
     let ca = format!("tls.ca={}", file("ca.pem"));
@@ -50,9 +50,9 @@ fn a_url_is_refused_as_a_path() {
     let node = Serving::start(&["--create"]);
     let directory = tempfile::tempdir().unwrap();
     for arguments in [
-        &["backup", "s3:/x/y"][..],
+        &["cluster", "backup", "s3:/x/y"][..],
         &["serve", "--path", "s3://x/y"],
-        &["certs", "s3://x/y"],
+        &["tools", "certs", "s3://x/y"],
         &["export", "s3://x/y"],
     ] {
         let ran = Ran::from(

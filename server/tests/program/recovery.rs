@@ -68,7 +68,7 @@ fn backups_are_possible_after_a_moment_without_file_descriptors() {
     let _unanswered = waiting.read(&mut [0]);
     limit("1024");
     contains(
-        &node.run(&["backup", &path("backup")]).ok(),
+        &node.run(&["cluster", "backup", &path("backup")]).ok(),
         &["backup done"],
     );
 }
@@ -105,7 +105,7 @@ fn a_ring_that_lost_two_of_three_nodes_goes_on_by_commands_alone() {
     first.run(&["put", "k", "v"]).ok();
     // The write may have been acknowledged by the two other nodes. Wait until the first has it too.
     let everywhere = |_| {
-        let explanation = first.run(&["explain", "k", "--json"]).json();
+        let explanation = first.run(&["keys", "explain", "k", "--json"]).json();
         explanation["replicas"]
             .as_array()
             .unwrap()
@@ -115,19 +115,22 @@ fn a_ring_that_lost_two_of_three_nodes_goes_on_by_commands_alone() {
     assert!(
         (0..2_000).any(everywhere),
         "{:?}",
-        first.run(&["explain", "k"])
+        first.run(&["keys", "explain", "k"])
     );
-    let refused = first.run(&["recover"]);
+    let refused = first.run(&["cluster", "recover"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     contains(&refused.err, &["of 3 voters can be reached"]);
 
     // Dropping the nodes kills them. They have no data directory, so they are lost permanently.
     let lost = others.map(|node| node.id.clone());
-    assert_eq!(first.run(&["recover", "--json"]).json()["done"], "recover");
+    assert_eq!(
+        first.run(&["cluster", "recover", "--json"]).json()["done"],
+        "recover"
+    );
     // Remove both members at the same time: data that they shared can only be taken over once neither is
     // waited for. Force accepts that they may have had writes that the first node lacks.
     let removals = lost.map(|id| {
-        let mut remove = first.command(&["remove", &id, "--force"]);
+        let mut remove = first.command(&["cluster", "remove", &id, "--force"]);
         remove
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

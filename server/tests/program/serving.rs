@@ -70,7 +70,6 @@ impl Serving {
             ("RINGKEEP_TIMEOUT_MS", "60000"),
             ("RINGKEEP_TIMEOUTS_PEER_MS", "20000"),
         ]);
-        serve.env("RINGKEEP_TIMEOUTS_PEER_MS", "10000");
         serve
             .args(arguments)
             .envs(environment.iter().copied())
@@ -137,6 +136,14 @@ impl Serving {
     /// Runs a command against this node.
     pub(crate) fn run(&self, arguments: &[&str]) -> Ran {
         self.run_with(arguments, b"")
+    }
+
+    /// Stores the keys `key:0` and so on.
+    pub(crate) fn fill(&self, bucket: &str, count: usize) {
+        let line = |number| format!("{{\"key\": \"key:{number}\", \"value\": \"v\"}}\n");
+        let lines: String = (0..count).map(line).collect();
+        self.run_with(&["import", "--bucket", bucket], lines.as_bytes())
+            .ok();
     }
 
     /// Runs a command with standard input.

@@ -6,7 +6,7 @@ use crate::tmux::Terminal;
 #[test]
 #[ignore = "needs tmux"]
 fn the_demonstration_is_steered_by_single_keys() {
-    let terminal = Terminal::start(&["demo"], "");
+    let terminal = Terminal::start(&["tools", "demo"], "");
     terminal.see(&["node 3   up", "k kill a node"]);
     terminal.press(&["k"]);
     terminal.see(&["node 3   killed", "Two of three are a majority"]);
@@ -24,29 +24,15 @@ fn the_demonstration_is_steered_by_single_keys() {
 
 #[test]
 #[ignore = "needs tmux"]
-fn a_member_that_is_killed_is_seen_in_top() {
-    let first = Serving::start(&["--create"]);
-    let second = Serving::start(&["--seeds", &first.address]);
-    first.until_healthy(2);
-    let terminal = Terminal::start(&["top", "--every", "100ms"], &first.address);
-    terminal.see(&["healthy", &first.id, &second.id]);
-    drop(second);
-    terminal.see(&["down"]);
-    terminal.press(&["q"]);
-    terminal.see(&["ended with 0"]);
-}
-
-#[test]
-#[ignore = "needs tmux"]
 fn the_shell_completes_and_remembers() {
     let node = Serving::start(&["--create"]);
-    let terminal = Terminal::start(&["shell"], &node.address);
+    let terminal = Terminal::start(&["tools", "shell"], &node.address);
     terminal.prompts();
     terminal.enter(
         &["pu", "Tab", "'a greeting' hello"],
         "ringkeep> put 'a greeting' hello",
     );
-    terminal.enter(&["sc", "Tab"], "ringkeep> scan");
+    terminal.enter(&["keys sc", "Tab"], "ringkeep> keys scan");
     terminal.see(&["a greeting", "a cluster of 1"]);
     terminal.enter(&["get a", "Tab"], "ringkeep> get 'a greeting'");
     terminal.see(&["ringkeep> get 'a greeting'\nhello"]);
@@ -65,13 +51,9 @@ fn the_shell_completes_and_remembers() {
 #[ignore = "needs tmux"]
 fn an_interrupt_ends_the_command_and_not_the_shell() {
     let node = Serving::start(&["--create"]);
-    let terminal = Terminal::start(&["shell"], &node.address);
+    let terminal = Terminal::start(&["tools", "shell"], &node.address);
     terminal.prompts();
-    terminal.press(&["top", "Enter"]);
-    terminal.see(&["q quit"]);
-    terminal.press(&["C-c"]);
-    terminal.prompts();
-    terminal.press(&["events", "Enter"]);
+    terminal.press(&["cluster events", "Enter"]);
     // The test cannot see when the command starts to listen, so create buckets until it prints an event.
     let result = |number| {
         node.run(&["buckets", "create", &format!("b{number}")]).ok();
@@ -90,14 +72,10 @@ fn an_interrupt_ends_the_command_and_not_the_shell() {
 #[ignore = "needs tmux"]
 fn progress_bars_appear_only_on_a_terminal() {
     let node = Serving::start(&["--create"]);
-    assert_eq!(node.run(&["repair"]).err, "");
-    let terminal = Terminal::start(&["repair"], &node.address);
+    assert_eq!(node.run(&["cluster", "repair"]).err, "");
+    let terminal = Terminal::start(&["cluster", "repair"], &node.address);
     terminal.see(&["##########] 100%", "repair done", "ended with 0"]);
-    let terminal = Terminal::start(
-        &["bench", "--keys", "1000", "--lasting", "100ms"],
-        &node.address,
-    );
-    terminal.see(&["[", "%  ", "99.9%", "ended with 0"]);
+    node.fill("default", 1_000);
     let terminal = Terminal::start(&["buckets", "clear", "default"], &node.address);
     terminal.see(&["768 keys\n1000 keys deleted", "ended with 0"]);
 }
@@ -145,7 +123,7 @@ fn recover_shows_its_plan_and_asks() {
     first.until_healthy(3);
     drop(others);
     for (answer, outcome) in [("n", "nothing was changed"), ("y", "recover done")] {
-        let terminal = Terminal::start(&["recover"], &first.address);
+        let terminal = Terminal::start(&["cluster", "recover"], &first.address);
         terminal.see(&["Plan: nobody is declared dead", "Go on? [y/N]"]);
         terminal.press(&[answer, "Enter"]);
         terminal.see(&[outcome]);

@@ -32,7 +32,7 @@ fn a_node_and_its_commands_take_the_secret_from_the_environment() {
     );
     for shown in [
         ask(&["status", "--json"]).ok(),
-        ask(&["settings", "--json"]).ok(),
+        ask(&["tools", "settings", "--json"]).ok(),
         node.fetch("/metrics"),
     ] {
         assert!(!shown.contains(secret.trim()), "{shown}");

@@ -271,10 +271,10 @@ static int lives(world *w, json_t *step, const char *op, given *g) {
 }
 
 static int certificates(world *w, json_t *step) {
-  char program[] = "ringkeep", command[] = "certs", json[] = "--json";
-  char *arguments[] = { program, command, (char *)text_of(w, json_object_get(step, "path")), json };
-  int code = rk_run_program(4, arguments);
-  return code == 0 || fail(w, "ringkeep certs ended with %d", code);
+  char program[] = "ringkeep", group[] = "tools", command[] = "certs", json[] = "--json";
+  char *arguments[] = { program, group, command, (char *)text_of(w, json_object_get(step, "path")), json };
+  int code = rk_run_program(5, arguments);
+  return code == 0 || fail(w, "ringkeep tools certs ended with %d", code);
 }
 
 static int write_file(world *w, json_t *step) {

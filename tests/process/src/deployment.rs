@@ -291,7 +291,7 @@ impl Deployment {
         })
     }
 
-    /// Runs `ringkeep leave --path` in a replica, as a `preStop` hook does.
+    /// Runs `ringkeep cluster leave --path` in a replica, as a `preStop` hook does.
     ///
     /// # Errors
     /// The command fails.
@@ -302,7 +302,7 @@ impl Deployment {
             &[text(&repository().join("build/prefix/bin/ringkeep"))],
         );
         let output = leave
-            .args(["leave", "--path", "data"])
+            .args(["cluster", "leave", "--path", "data"])
             .current_dir(self.directory(host))
             .output()?;
         if output.status.success() {

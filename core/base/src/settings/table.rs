@@ -1,5 +1,5 @@
 //! The macro that defines settings. One list per group gives the type, the defaults, the accepted ranges, and
-//! the descriptions in `ringkeep settings` and docs/SETTINGS.md.
+//! the descriptions in `ringkeep tools settings` and docs/SETTINGS.md.
 
 use std::fmt;
 use std::ops::RangeInclusive;

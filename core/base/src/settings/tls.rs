@@ -17,7 +17,7 @@ define_settings! {
         key: Option<PathBuf> = None;
         /// The certificate authority of the cluster. All certificates that it has signed are accepted.
         ca: Option<PathBuf> = None;
-        /// For nodes: the TOML file with the tokens of clients without a certificate. `ringkeep token` writes
+        /// For nodes: the TOML file with the tokens of clients without a certificate. `ringkeep tools token` writes
         /// it.
         tokens: Option<PathBuf> = None;
     }
@@ -28,7 +28,7 @@ impl Eq for TlsSettings {}
 impl TlsSettings {
     /// The error for settings that lack a file.
     pub const INCOMPLETE: &str =
-        "tls needs cert, key and ca: set all three, or create them with `ringkeep certs`";
+        "tls needs cert, key and ca: set all three, or create them with `ringkeep tools certs`";
 
     /// Checks the settings of a client, which needs no certificate if it has a token.
     ///

@@ -96,7 +96,7 @@ impl NodeCore {
             )
         } else if !head.is_complete() {
             "its cluster has ended before all data was uploaded: start that cluster with its disks. Otherwise use \
-             another prefix, and try \"ringkeep restore\", which loads the last complete point"
+             another prefix, and try \"ringkeep cluster restore\", which loads the last complete point"
                 .to_owned()
         } else if head.partitions != partitions {
             format!(
@@ -234,7 +234,7 @@ impl HeadWriter {
         self.propose(TopologyChange::AbandonLoad(forced)).await?;
         notice::error(
             "the load from the archive was given up, so its shards may lack writes of any age: try \
-             \"ringkeep restore --into\" with an earlier point",
+             \"ringkeep cluster restore --into\" with an earlier point",
         );
         Ok(())
     }

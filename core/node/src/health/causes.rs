@@ -50,9 +50,13 @@ pub(super) fn absence_notes(
         .count();
     let has_voters = voters >= majority(topology.voters.len());
     let command = match (absent.iter().all(is_ephemeral), has_voters) {
-        (true, _) => "\"ringkeep recover\" continues with what is left",
-        (false, true) => "\"ringkeep remove --force ID\" for each continues with what is left",
-        (false, false) => "run \"ringkeep recover\", then \"ringkeep remove ID\" for each",
+        (true, _) => "\"ringkeep cluster recover\" continues with what is left",
+        (false, true) => {
+            "\"ringkeep cluster remove --force ID\" for each continues with what is left"
+        }
+        (false, false) => {
+            "run \"ringkeep cluster recover\", then \"ringkeep cluster remove ID\" for each"
+        }
     };
     let recovers_alone = settings.archive.is_some() && absent.iter().all(is_ephemeral);
     let remedy = match waits_for {
@@ -104,7 +108,9 @@ pub(super) fn absence_notes(
             "does not answer"
         };
         let remedy = if !is_ephemeral(member) {
-            format!("start it again, or run \"ringkeep remove {id}\" if it is lost for good")
+            format!(
+                "start it again, or run \"ringkeep cluster remove {id}\" if it is lost for good"
+            )
         } else if !has_voters
             || !MovePlanner::new(topology, &up)
                 .lost_without(number(member), by_majority)
@@ -161,7 +167,7 @@ pub(super) fn moves_note(topology: &Topology, members: &[MemberInfo]) -> String 
     match members.iter().find(is_awaited) {
         Some(MemberInfo { id, number, .. }) => format!(
             "{moving} partitions still have to move, and wait for {id} (n{number}), which should receive some: \
-            start it again, or run \"ringkeep remove {id}\""
+            start it again, or run \"ringkeep cluster remove {id}\""
         ),
         None => format!(
             "{moving} partitions still have to move to their new owners: \"ringkeep wait\" returns when they have"

@@ -261,8 +261,8 @@ impl ProblemMonitor {
         }
         if has_lost_data(self.engine.as_ref()) {
             let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
-                Check the disk. Load the archive or a backup with \"ringkeep restore --bucket NAME --into NEW\", copy the \
-                keys back, then run \"ringkeep repair\"";
+                Check the disk. Load the archive or a backup with \"ringkeep cluster restore --bucket NAME --into NEW\", copy the \
+                keys back, then run \"ringkeep cluster repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
         } else if stats.suspects_damage || !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
@@ -341,7 +341,7 @@ impl ProblemMonitor {
         if !topology.lost.is_empty() {
             let text = format!(
                 "{} partitions lost all replicas, or had incomplete ones, in a removal or a recovery: if writes are missing, load an \
-                earlier point or a backup with \"ringkeep restore\", and --into or --replace. Then run \"ringkeep repair\"",
+                earlier point or a backup with \"ringkeep cluster restore\", and --into or --replace. Then run \"ringkeep cluster repair\"",
                 topology.lost.len()
             );
             found.insert(ProblemKind::DataLost, text);
@@ -355,8 +355,8 @@ impl ProblemMonitor {
         }
         if !topology.restoring.is_empty() {
             let text = "a restore has not finished, so keys may be missing: wait for it. If it was \
-                interrupted, run \"ringkeep restore\" again with the same bucket and prefix, and with --replace. \
-                To give it up, run \"ringkeep repair\"";
+                interrupted, run \"ringkeep cluster restore\" again with the same bucket and prefix, and with --replace. \
+                To give it up, run \"ringkeep cluster repair\"";
             found.insert(ProblemKind::RestoreUnfinished, text.to_owned());
         }
     }

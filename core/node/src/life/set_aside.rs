@@ -1,5 +1,5 @@
 //! Saves the writes of a member that its cluster may lack, so that its directory can do without them. They go beside
-//! the archive, or else into the data directory. `ringkeep restore` loads them from both places.
+//! the archive, or else into the data directory. `ringkeep cluster restore` loads them from both places.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -228,7 +228,7 @@ impl SetAside {
         let url = self.write_somewhere(&directory, &finding, name).await?;
         notice::error(&format!(
             "{member} has set aside {}, because the cluster may lack them. To load a bucket of them beside its present data, run: \
-             ringkeep restore '{}' --bucket NAME --into OTHER",
+             ringkeep cluster restore '{}' --bucket NAME --into OTHER",
             finding.describe(topology),
             set_aside_url(&url, name)
         ));
@@ -270,7 +270,7 @@ impl SetAside {
         };
         Some(format!(
             "it has set aside writes that the cluster may lack. Load them on its machine with \
-             \"ringkeep restore {url} --bucket NAME --into OTHER\"{others}. Then delete {}",
+             \"ringkeep cluster restore {url} --bucket NAME --into OTHER\"{others}. Then delete {}",
             self.folder.display()
         ))
     }

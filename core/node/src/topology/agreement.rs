@@ -272,7 +272,7 @@ impl Agreement {
         if !lost.is_empty() {
             let text = format!(
                 "some writes may have been only on {id} and other missing or damaged members: start them again. Or run \
-                \"ringkeep remove {id} --force\", which shows the loss and uses the archive, and join without replace"
+                \"ringkeep cluster remove {id} --force\", which shows the loss and uses the archive, and join without replace"
             );
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }

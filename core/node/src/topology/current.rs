@@ -241,7 +241,7 @@ impl NodeTopology {
             notice::warn(&format!(
                 "a new, empty cluster was created ({}). It has no archive, so all its data is lost when its replicas \
                 stop together or lose a majority: set RINGKEEP_ARCHIVE. If replicas have run before, their data is \
-                gone: load a backup with \"ringkeep restore\"",
+                gone: load a backup with \"ringkeep cluster restore\"",
                 topology.cluster
             ));
         }
@@ -295,7 +295,7 @@ impl NodeTopology {
             return obstacle;
         }
         let text = format!(
-            "{}. To go on with the keys that the members have, run \"ringkeep recover\"",
+            "{}. To go on with the keys that the members have, run \"ringkeep cluster recover\"",
             obstacle.message()
         );
         Error::new(obstacle.kind(), text)

@@ -35,7 +35,7 @@ pub(super) const FORMER_MEMBER: &str = "it was a member before, so it creates no
 const PAUSE: Duration = Duration::from_millis(60);
 /// A founder that is not the first address finishes a founding in one of this many attempts.
 const FINISHING_ROUNDS: u32 = 16;
-/// Pause before a former member applies again. Its process may be about to end, as after `ringkeep leave --path`.
+/// Pause before a former member applies again. Its process may be about to end, as after `ringkeep cluster leave --path`.
 const APPLICANT_PAUSE: Duration = Duration::from_millis(500);
 /// How long the addresses of the seeds are used before they are looked up again.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
@@ -489,7 +489,7 @@ impl Joining {
         if was_alone && self.settings.ephemeral && !self.settings.seeds.is_empty() {
             return Err(Error::invalid(
                 "this directory contains a cluster of one node that was not ephemeral: delete it, also from the \
-                image. To keep its data, run `ringkeep serve --path` on it, then `ringkeep backup`, and `restore` \
+                image. To keep its data, run `ringkeep serve --path` on it, then `ringkeep cluster backup`, and `restore` \
                 in the new cluster",
             ));
         }

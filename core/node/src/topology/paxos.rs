@@ -487,7 +487,7 @@ fn not_all(answered: usize, founders: usize) -> Error {
 fn too_few(answered: usize, voters: usize, reasons: &str, settings: &Settings) -> Error {
     let mut text = format!("{answered} of {voters} voters agreed, a majority is needed{reasons}");
     if !settings.ephemeral || settings.archive.is_none() {
-        text += ". Start the missing voters. If they are lost, run `ringkeep recover`";
+        text += ". Start the missing voters. If they are lost, run `ringkeep cluster recover`";
     }
     Error::new(ErrorKind::QuorumUnavailable, text)
 }

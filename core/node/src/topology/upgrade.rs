@@ -109,6 +109,6 @@ pub(crate) fn upgrade_note(topology: &Topology, settings: &Settings) -> Option<S
         format!("all members have been up for about {hours} h more, or until ")
     };
     Some(format!(
-        "version {next} is pending: the release can be rolled back until {timer}you run `ringkeep finish-upgrade`"
+        "version {next} is pending: the release can be rolled back until {timer}you run `ringkeep cluster finish-upgrade`"
     ))
 }

@@ -42,11 +42,8 @@ fn all(command: &Command) -> Vec<&Command> {
 fn the_document_has_every_command_and_no_unknown_option() {
     let mut grammar = Arguments::command();
     grammar.build();
-    for command in grammar
-        .get_subcommands()
-        .map(Command::get_name)
-        .filter(|name| *name != "help")
-    {
+    assert!(grammar.get_subcommands().count() <= 16);
+    for command in grammar.get_subcommands().map(Command::get_name) {
         assert!(
             DOCUMENT.contains(&format!("`{command}`")),
             "{command} is missing"

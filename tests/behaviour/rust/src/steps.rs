@@ -169,9 +169,10 @@ fn parameters(step: &Step) -> String {
 fn certificates(world: &World, step: &Step) -> Result<Outcome, String> {
     step.only(&["path"])?;
     let path = world.expand(step.text("path")?);
-    match program::run(["ringkeep", "certs", path.as_str(), "--json"].map(OsString::from)) {
+    match program::run(["ringkeep", "tools", "certs", path.as_str(), "--json"].map(OsString::from))
+    {
         0 => Ok(Ok(Gave::Nothing)),
-        code => Err(format!("ringkeep certs ended with {code}")),
+        code => Err(format!("ringkeep tools certs ended with {code}")),
     }
 }
 

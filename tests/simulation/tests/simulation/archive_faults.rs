@@ -433,7 +433,7 @@ fn shards_without_an_owner_wait_for_an_operator_if_the_archive_is_far_behind() {
             app.env.sleep(SECOND * 120).await;
             app.require(app.head().await.roster.verdict.is_none(), "no verdict")
                 .await;
-            require_note(app, app.running()[0], "ringkeep recover").await;
+            require_note(app, app.running()[0], "ringkeep cluster recover").await;
         },
     );
 }

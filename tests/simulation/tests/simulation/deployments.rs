@@ -395,7 +395,7 @@ fn members_are_not_removed_if_data_could_be_lost_until_an_operator_says_so() {
                     ("unavailable", count)
                 );
                 assert!(
-                    status.notes[0].contains("\"ringkeep recover\""),
+                    status.notes[0].contains("\"ringkeep cluster recover\""),
                     "{status:?}"
                 );
                 assert!(
@@ -447,7 +447,7 @@ fn a_dead_member_with_a_kept_disk_blocks_neither_joins_nor_leaves() {
             moved().await;
             let note = app.node(1).status().await.unwrap().notes[0].clone();
             assert!(
-                note.contains(&format!("\"ringkeep remove {dead}\"")),
+                note.contains(&format!("\"ringkeep cluster remove {dead}\"")),
                 "{note}"
             );
             app.ready(app.add().await).await;

@@ -234,8 +234,9 @@ fn a_join_names_the_dead_member_that_it_waits_for_and_ends_after_its_removal() {
         world.cluster.apply(&Fault::Kill { node: MACHINE });
         world.cluster.start(MACHINE + 1).await.unwrap();
         let error = first.moved(Duration::from_secs(45)).await.unwrap_err();
-        let remedy =
-            format!("should receive some: start it again, or run \"ringkeep remove {dead}\"");
+        let remedy = format!(
+            "should receive some: start it again, or run \"ringkeep cluster remove {dead}\""
+        );
         assert!(error.message().contains(&remedy), "{error}");
         let remove = AdminOperation::Remove {
             node_id: dead,

@@ -675,7 +675,7 @@ fn a_cache_waits_for_a_replacement_instead_of_shrinking_a_cluster_of_three() {
                 .unwrap();
         }
         let advises =
-            |line: &String| line.starts_with("ERROR") || line.contains("ringkeep recover");
+            |line: &String| line.starts_with("ERROR") || line.contains("ringkeep cluster recover");
         assert!(!notices::lines().iter().any(advises));
     });
 }

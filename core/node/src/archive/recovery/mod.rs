@@ -201,7 +201,7 @@ impl HeadWriter {
         // An operator's word is not kept for later: the cluster may have served since.
         if !plan.absent.is_empty() {
             return Err(overtaken(
-                "a recovery is unfinished, and members do not answer: start them, or run \"ringkeep recover\"",
+                "a recovery is unfinished, and members do not answer: start them, or run \"ringkeep cluster recover\"",
             ));
         }
         let decided = given_up(&plan.topology, head)?;
@@ -373,7 +373,7 @@ impl Plan {
         if let Some(head) = &head {
             if lacks_era(&topology, head) {
                 return Err(overtaken(
-                    "a recovery is unfinished: run \"ringkeep recover\" first",
+                    "a recovery is unfinished: run \"ringkeep cluster recover\" first",
                 ));
             }
             // After the verdict, the member is out, so the voters must be able to follow.
@@ -384,7 +384,7 @@ impl Plan {
                 .filter(|voter| !reports.contains_key(voter));
             if topology.lacks_voters(&absent.collect()) {
                 return Err(overtaken(
-                    "no majority of the voters can be reached: run \"ringkeep recover\" first",
+                    "no majority of the voters can be reached: run \"ringkeep cluster recover\" first",
                 ));
             }
             dead.extend(condemned(&topology, head));
