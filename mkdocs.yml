@@ -26,31 +26,22 @@ nav:
       - C and C++: docs/C.md
   - Guides:
       - Web frameworks: docs/guides/frameworks.md
-      - Rate limits: docs/guides/rate-limits.md
-      - Feature flags: docs/guides/feature-flags.md
-      - Once each minute: docs/guides/schedules.md
-      - Counters: docs/guides/counters.md
-      - Locks: docs/guides/locks.md
-      - Leader election: docs/guides/leader-election.md
-      - Job queues: docs/guides/job-queues.md
-      - Sessions: docs/guides/sessions.md
-      - Shopping carts: docs/guides/carts.md
-      - Caches: docs/guides/caches.md
+      - Sessions, caches and other data: docs/guides/data.md
+      - Background jobs: docs/guides/jobs.md
+      - Limits, counters and locks: docs/guides/coordination.md
       - A chat: examples/chat/README.md
-      - Load many keys: docs/guides/loading.md
       - Deploying your application: docs/guides/deploying.md
       - The archive: docs/guides/archive.md
       - Backup and restore: docs/guides/backup.md
   - Concepts:
       - Strong or eventual?: docs/STRONG-OR-EVENTUAL.md
       - Concepts: docs/CONCEPTS.md
-      - Promises: docs/PROMISES.md
+      - Guarantees: docs/GUARANTEES.md
       - Known issues: docs/KNOWN_ISSUES.md
       - Benchmarks: docs/BENCHMARKS.md
   - Operations:
       - Operations: docs/OPERATIONS.md
       - Upgrades and rollbacks: docs/UPGRADES.md
-      - How large can a ring be?: docs/RING_SIZE.md
       - Security: SECURITY.md
   - Reference:
       - API: docs/API.md
@@ -62,8 +53,11 @@ nav:
   - Development:
       - Architecture: ARCHITECTURE.md
       - Contributing: CONTRIBUTING.md
-      - Gaps in the tests: docs/GAPS.md
+      - Gaps in the tests: docs/internals/GAPS.md
       - Tests on Kubernetes: tests/kubernetes/README.md
       - Changelog: CHANGELOG.md
       - Decisions: docs/decisions/README.md
-      - Formats: docs/FORMATS.md
+      - Formats: docs/internals/FORMATS.md
+      - Promises and their tests: docs/internals/PROMISES.md
+      - Edge cases: docs/internals/EDGE_CASES.md
+      - How large can a ring be?: docs/internals/RING_SIZE.md

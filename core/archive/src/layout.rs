@@ -1,4 +1,4 @@
-//! The fields of a head as bytes (docs/FORMATS.md). Decoding checks all that later code relies on.
+//! The fields of a head as bytes (docs/internals/FORMATS.md). Decoding checks all that later code relies on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The format of a segment: sealed frames with entries (docs/FORMATS.md).
+//! The format of a segment: sealed frames with entries (docs/internals/FORMATS.md).
 //! A frame opens only in its own segment and at its own offset. The head has the length of each segment.
 
 use bytes::Bytes;

@@ -1,5 +1,5 @@
 //! Versions of the protocol and of shared formats: the ones that a side supports, and the one that two sides
-//! use. docs/FORMATS.md lists the changes in each version.
+//! use. docs/internals/FORMATS.md lists the changes in each version.
 
 use super::error::{Error, ErrorKind, Result};
 

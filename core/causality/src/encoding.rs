@@ -1,4 +1,4 @@
-//! The binary layout of records on disk and wire (docs/FORMATS.md), pinned by tests/vectors/causality.json.
+//! The binary layout of records on disk and wire (docs/internals/FORMATS.md), pinned by tests/vectors/causality.json.
 //! The header (clock, dots, kinds, expiry) precedes the payloads, so that hash and winner need no payload.
 //! Decoding never reads past the input, shares its values, and accepts only what `encode` would write.
 

@@ -26,7 +26,7 @@ pub fn unpack<const N: usize>(bytes: &[u8]) -> Result<[u64; N]> {
     }
 }
 
-/// The kinds of inner records. `docs/FORMATS.md` describes them.
+/// The kinds of inner records. `docs/internals/FORMATS.md` describes them.
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
 pub enum Inner {

@@ -1,5 +1,5 @@
 //! The messages with which a replica of a strong bucket catches up in pages. The replica reports its progress, and
-//! the leader answers with the next page. docs/FORMATS.md has the layouts.
+//! the leader answers with the next page. docs/internals/FORMATS.md has the layouts.
 
 use bytes::{BufMut, Bytes};
 

@@ -1,4 +1,4 @@
-//! Frames: a 20-byte header (crc32, length, version, kind, request id) and a body. See docs/FORMATS.md for
+//! Frames: a 20-byte header (crc32, length, version, kind, request id) and a body. See docs/internals/FORMATS.md for
 //! the layout. The decoder checks limits before it allocates, and returns bodies as slices of the read
 //! buffer. After an invalid frame the stream cannot be resynchronised, so the connection must be closed.
 

@@ -1,4 +1,4 @@
-//! Common parts of requests and responses, and their limits. See docs/FORMATS.md for the layouts.
+//! Common parts of requests and responses, and their limits. See docs/internals/FORMATS.md for the layouts.
 
 use bytes::{BufMut, Bytes};
 

@@ -1,6 +1,6 @@
 //! Messages of strong buckets: clients' transactions, and replication and elections among the
 //! owners of a shard. A shard is the part of a bucket in one partition. Its leader orders all
-//! changes, and the other owners apply them in that order. docs/FORMATS.md has the layouts.
+//! changes, and the other owners apply them in that order. docs/internals/FORMATS.md has the layouts.
 
 use bytes::{Buf, BufMut, Bytes};
 use smallvec::SmallVec;

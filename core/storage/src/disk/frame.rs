@@ -1,6 +1,6 @@
 //! Encoding of the write-ahead log: segment headers, frames, and the operations in a frame. Pure. Each
 //! checksum also covers the segment number, so a stale frame in a reused disk block is never accepted.
-//! docs/FORMATS.md describes the layout; tests/vectors/storage.json pins it.
+//! docs/internals/FORMATS.md describes the layout; tests/vectors/storage.json pins it.
 
 use crc32fast::Hasher;
 use std::borrow::Cow;

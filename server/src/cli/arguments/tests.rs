@@ -17,6 +17,7 @@ fn documents() -> Vec<(PathBuf, String)> {
         "",
         "docs",
         "docs/guides",
+        "docs/internals",
         "docs/decisions",
         "python",
         "node",

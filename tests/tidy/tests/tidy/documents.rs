@@ -12,6 +12,7 @@ fn documents() -> Vec<PathBuf> {
         "docs",
         "docs/decisions",
         "docs/guides",
+        "docs/internals",
         "tests/behaviour",
     ] {
         let listed = std::fs::read_dir(top().join(directory)).expect("the directories exist");
@@ -98,8 +99,8 @@ fn every_promise_names_a_test_that_exists() {
     assert_eq!(missing_tests(bad, |_| None).len(), 1);
     assert!(missing_tests(bad, |_| Some("fn it_holds() {}".into())).is_empty());
 
-    let text =
-        std::fs::read_to_string(top().join("docs/PROMISES.md")).expect("docs/PROMISES.md exists");
+    let text = std::fs::read_to_string(top().join("docs/internals/PROMISES.md"))
+        .expect("docs/internals/PROMISES.md exists");
     assert!(
         tests_named(&text).len() > 5,
         "the promises name tests as `path: name`"
