@@ -2,7 +2,6 @@
 //! transactions: the store groups its calls by shard and cuts them to size.
 
 use bytes::{Bytes, BytesMut};
-use ringkeep::Kind;
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::quota::REQUEST_BYTES;
 use ringkeep_commands::Call;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use ringkeep::{Error, ErrorKind, Kind, Result, ScanOptions};
+use ringkeep::{Error, ErrorKind, Result, ScanOptions};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::quota::Expected;
 use ringkeep_commands::Calls;
@@ -15,7 +15,7 @@ use ringkeep_ring::hash::tag;
 use tokio_util::sync::CancellationToken;
 
 use super::command::{Running, argument, call_of};
-use super::keyspace::{Keyspace, Rules};
+use super::keyspace::{Keyspace};
 use super::reply::Reply;
 use super::request::Request;
 use super::scan::Walk;
@@ -59,7 +59,7 @@ pub(super) async fn run_call(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<R
     if has_several_keys && call.writes() {
         // One invalid key must not leave the others written.
         let limits = &bucket.settings().limits;
-        call.validate(limits.key_bytes as usize)?;
+        call.validate(bucket.settings().tuning.key_bytes as usize)?;
         for value in call.values().iter().step_by(2) {
             check_value(value, limits.value_bytes as usize)?;
         }
