@@ -484,13 +484,13 @@ rk_status rk_push_async(rk_bucket *b,
                         void *user,
                         rk_op **op);
 
-/* Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. lease_ms: how long
+/* Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. ttl_ms: how long
    the job stays claimed after this process has died; -1: 30 s. max_attempts: after this many attempts the job is
    dead; -1: 5. backoff_ms: the pause after its first failure, which grows fourfold; -1: 4 s. The wait outlasts outages,
    and ends with RK_CLOSED when another thread closes the store. rk_close waits for the claims that have not ended. */
 rk_status rk_claim(rk_bucket *b,
                    rk_bytes queue,
-                   int64_t lease_ms,
+                   int64_t ttl_ms,
                    int64_t wait_ms,
                    int64_t max_attempts,
                    int64_t backoff_ms,
@@ -501,7 +501,7 @@ rk_status rk_claim(rk_bucket *b,
    callback runs, so out must stay valid until then. */
 rk_status rk_claim_async(rk_bucket *b,
                          rk_bytes queue,
-                         int64_t lease_ms,
+                         int64_t ttl_ms,
                          int64_t wait_ms,
                          int64_t max_attempts,
                          int64_t backoff_ms,
@@ -547,7 +547,7 @@ rk_status rk_count_jobs(rk_bucket *b, rk_bytes queue, rk_job_counts *out, rk_err
 rk_status rk_dead_jobs(rk_bucket *b, rk_bytes queue, rk_dead_fn fn, void *user, rk_error *err);
 
 /* Puts a dead job back into its queue. RK_NOT_FOUND: no dead job has this id. */
-rk_status rk_retry_job(rk_bucket *b, rk_bytes queue, rk_bytes id, rk_error *err);
+rk_status rk_requeue_job(rk_bucket *b, rk_bytes queue, rk_bytes id, rk_error *err);
 
 /* Deletes a dead job. RK_NOT_FOUND: no dead job has this id. */
 rk_status rk_discard_job(rk_bucket *b, rk_bytes queue, rk_bytes id, rk_error *err);

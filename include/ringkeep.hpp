@@ -174,18 +174,18 @@ class Queue {
     call(rk_push, detail::bytes(value), delay.count(), &opts, &id);
     return std::string(Entry(id)[0]);
   }
-  // Claims the oldest job; none if there is no job after wait. lease: how long the job stays claimed after this process
+  // Claims the oldest job; none if there is no job after wait. ttl: how long the job stays claimed after this process
   // has died, 30 s unless given.
-  std::optional<Claim> claim(Time lease = std::nullopt, Time wait = std::nullopt) {
+  std::optional<Claim> claim(Time ttl = std::nullopt, Time wait = std::nullopt) {
     rk_claim_handle *raw = nullptr;
-    rk_status status = call(rk_claim, detail::ms(lease), detail::ms(wait), max_attempts_, detail::ms(backoff_), &raw);
+    rk_status status = call(rk_claim, detail::ms(ttl), detail::ms(wait), max_attempts_, detail::ms(backoff_), &raw);
     if (status == RK_NOT_FOUND) return std::nullopt;
     return Claim(raw);
   }
   // A worker's loop: calls work for each job, which is done when that returns. An exception fails the job, and
   // ends the loop. Otherwise it outlasts outages, and ends when another thread closes the store.
-  void jobs(const std::function<void(Claim &)> &work, Time lease = std::nullopt) {
-    while (std::optional<Claim> job = next(lease)) {
+  void jobs(const std::function<void(Claim &)> &work, Time ttl = std::nullopt) {
+    while (std::optional<Claim> job = next(ttl)) {
       try {
         work(*job);
       } catch (const std::exception &error) {
@@ -223,13 +223,13 @@ class Queue {
     return std::move(found.jobs);
   }
   // Puts a dead job back into the queue, or deletes it. Both return whether there was one with this id.
-  bool retry(std::string_view id) { return call(rk_retry_job, detail::bytes(id)) == RK_OK; }
+  bool requeue(std::string_view id) { return call(rk_requeue_job, detail::bytes(id)) == RK_OK; }
   bool discard(std::string_view id) { return call(rk_discard_job, detail::bytes(id)) == RK_OK; }
 
  private:
-  std::optional<Claim> next(Time lease) {
+  std::optional<Claim> next(Time ttl) {
     try {
-      return claim(lease, std::chrono::hours(24 * 365 * 100));
+      return claim(ttl, std::chrono::hours(24 * 365 * 100));
     } catch (const Closed &) {
       return std::nullopt;
     }

@@ -109,7 +109,7 @@ class Claim {
   friend class Queue;
   explicit Claim(rk_claim_handle *claim) noexcept : claim_(claim) {}
   struct Release {
-    // The job returns after its lease if this fails.
+    // The job returns after its ttl if this fails.
     void operator()(rk_claim_handle *claim) const noexcept {
       rk_claim_fail(claim, detail::bytes("its worker has left the scope of the job without done"), nullptr);
       rk_claim_free(claim);

@@ -47,7 +47,7 @@ async function main() {
   const other = keys(tag, 500)
   const spread = keys('user:', 1000)
   const queue = db.queue(`${tag}jobs`)
-  const jobs = queue.jobs({ lease: 3_600_000 })
+  const jobs = queue.jobs({ ttl: 3_600_000 })
   await db.putMany([...other, ...spread].map((key) => [key, VALUE]))
   const operations = {
     'put, second leads': { callers: 1, call: (n) => db.put(other[n % 500], VALUE) },

@@ -31,7 +31,7 @@ use crate::operations::{
 };
 use crate::queue::{
     rk_claim, rk_claim_done, rk_claim_free, rk_claim_handle, rk_claim_release, rk_push,
-    rk_retry_job,
+    rk_requeue_job,
 };
 use crate::scan::{rk_iter, rk_iter_free, rk_iter_next, rk_scan};
 use crate::store::{rk_close, rk_open, rk_ready, rk_store, rk_store_free};
@@ -65,7 +65,7 @@ const CALLS: &[&str] = &[
     "claim",
     "done",
     "release claim",
-    "retry job",
+    "requeue job",
     "watch",
     "subscribe",
     "publish",
@@ -413,7 +413,7 @@ impl Held {
                 }
                 "done" => rk_claim_done(self.claim, err),
                 "release claim" => rk_claim_release(self.claim, first, err),
-                "retry job" => rk_retry_job(b, key, value, err),
+                "requeue job" => rk_requeue_job(b, key, value, err),
                 "watch" => {
                     rk_feed_free(self.feed);
                     rk_watch(b, key, first, &raw mut self.feed, err)

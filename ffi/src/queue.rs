@@ -131,7 +131,7 @@ unsafe fn push_operation(
     })
 }
 
-/// Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. lease_ms: how long
+/// Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. ttl_ms: how long
 /// the job stays claimed after this process has died; -1: 30 s. max_attempts: after this many attempts the job is
 /// dead; -1: 5. backoff_ms: the pause after its first failure, which grows fourfold; -1: 4 s. The wait outlasts outages,
 /// and ends with RK_CLOSED when another thread closes the store. rk_close waits for the claims that have not ended.
@@ -139,7 +139,7 @@ unsafe fn push_operation(
 pub unsafe extern "C" fn rk_claim(
     b: *mut rk_bucket,
     queue: rk_bytes,
-    lease_ms: i64,
+    ttl_ms: i64,
     wait_ms: i64,
     max_attempts: i64,
     backoff_ms: i64,
@@ -148,7 +148,7 @@ pub unsafe extern "C" fn rk_claim(
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
-        let claim = || claim_operation(queue, lease_ms, wait_ms, max_attempts, backoff_ms);
+        let claim = || claim_operation(queue, ttl_ms, wait_ms, max_attempts, backoff_ms);
         acquire("claim", b, out, err, claim, |claim, _| {
             rk_claim_handle(claim)
         })
@@ -161,7 +161,7 @@ pub unsafe extern "C" fn rk_claim(
 pub unsafe extern "C" fn rk_claim_async(
     b: *mut rk_bucket,
     queue: rk_bytes,
-    lease_ms: i64,
+    ttl_ms: i64,
     wait_ms: i64,
     max_attempts: i64,
     backoff_ms: i64,
@@ -173,14 +173,14 @@ pub unsafe extern "C" fn rk_claim_async(
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
-        let claim = || claim_operation(queue, lease_ms, wait_ms, max_attempts, backoff_ms);
+        let claim = || claim_operation(queue, ttl_ms, wait_ms, max_attempts, backoff_ms);
         acquire_async(b, (out, rk_claim_handle), q, cb, user, op, claim)
     }
 }
 
 unsafe fn claim_operation(
     queue: rk_bytes,
-    lease_ms: i64,
+    ttl_ms: i64,
     wait_ms: i64,
     max_attempts: i64,
     backoff_ms: i64,
@@ -188,7 +188,7 @@ unsafe fn claim_operation(
     Ok(Operation::Claim {
         // SAFETY: the caller passes NULL or valid pointers.
         queue: unsafe { input::bytes(queue, QUEUE)? },
-        lease: input::duration("lease_ms", lease_ms)?,
+        ttl: input::duration("ttl_ms", ttl_ms)?,
         wait: input::duration("wait_ms", wait_ms)?,
         max_attempts: input::count("max_attempts", max_attempts)?,
         backoff: input::duration("backoff_ms", backoff_ms)?,
@@ -362,7 +362,7 @@ pub unsafe extern "C" fn rk_dead_jobs(
 
 /// Puts a dead job back into its queue. RK_NOT_FOUND: no dead job has this id.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_retry_job(
+pub unsafe extern "C" fn rk_requeue_job(
     b: *mut rk_bucket,
     queue: rk_bytes,
     id: rk_bytes,
@@ -370,7 +370,7 @@ pub unsafe extern "C" fn rk_retry_job(
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
-        change_dead(b, queue, id, err, |queue, job| Operation::RetryJob {
+        change_dead(b, queue, id, err, |queue, job| Operation::RequeueJob {
             queue,
             job,
         })

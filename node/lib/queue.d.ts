@@ -19,7 +19,7 @@ export interface PushOptions extends RetryOptions {
 
 export interface ClaimOptions extends Abortable {
   /** How long the job stays claimed after its worker has died. The default is 30 s. */
-  lease?: number | undefined
+  ttl?: number | undefined
   /** How long to wait for a job. The default is 0. */
   wait?: number | undefined
 }
@@ -75,7 +75,7 @@ export interface Queue<V = Buffer> {
   /** Lists the jobs that have used up their attempts. */
   dead(o?: Abortable): AsyncIterableIterator<DeadJob<V>>
   /** Puts a dead job back into the queue. Returns whether there was one with this id. */
-  retry(id: string, o?: Abortable): Promise<boolean>
+  requeue(id: string, o?: Abortable): Promise<boolean>
   /** Deletes a dead job. Returns whether there was one with this id. */
   discard(id: string, o?: Abortable): Promise<boolean>
 }

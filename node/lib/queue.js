@@ -57,7 +57,7 @@ class Queue {
 
   async claim(o = {}, fn) {
     if (fn !== undefined) checkFunction('claim takes a function of the job', fn)
-    options.checkNames(o, ['lease', 'wait', 'signal'])
+    options.checkNames(o, ['ttl', 'wait', 'signal'])
     const job = await this.#claim(native.bucketClaim, o)
     if (fn === undefined || job === undefined) return job
     const result = await handle(job, fn)
@@ -66,7 +66,7 @@ class Queue {
   }
 
   async #claim(operation, o, stop = signalOf(o)) {
-    const given = [options.milliseconds('lease', o.lease), options.milliseconds('wait', o.wait), this.#maxAttempts, this.#backoff]
+    const given = [options.milliseconds('ttl', o.ttl), options.milliseconds('wait', o.wait), this.#maxAttempts, this.#backoff]
     const claimed = await this.#run(operation, given, o, (_, id) => loop.takeClaim(id))
     return claimed === null ? undefined : new Claim(claimed, this.#codec, stop)
   }
@@ -94,8 +94,8 @@ class Queue {
    */
   async work(handler, o = {}) {
     checkFunction('work takes a function of the job', handler)
-    options.checkNames(o, ['concurrency', 'lease', 'wait', 'signal', 'onError'])
-    const { concurrency = CONCURRENCY, onError = logFailure, lease, wait } = o
+    options.checkNames(o, ['concurrency', 'ttl', 'wait', 'signal', 'onError'])
+    const { concurrency = CONCURRENCY, onError = logFailure, ttl, wait } = o
     if (!Number.isSafeInteger(concurrency) || concurrency < 1) throw invalid('concurrency must be an integer of at least 1')
     checkFunction('onError must be a function', onError)
     const signal = signalOf(o)
@@ -105,9 +105,9 @@ class Queue {
       for (;;) {
         // A running job may still push others, or return.
         const wasBusy = lanes.size > 0
-        const job = await this.#next({ lease, wait, signal })
+        const job = await this.#next({ ttl, wait, signal })
         if (job === null || (job === undefined && !wasBusy)) return
-        if (job !== undefined) lanes.add(job, this.#drain(job, handler, { lease, signal, onError }))
+        if (job !== undefined) lanes.add(job, this.#drain(job, handler, { ttl, signal, onError }))
         else if (lanes.size > 0) await lanes.pause()
         await lanes.fewerThan(concurrency)
       }
@@ -116,7 +116,7 @@ class Queue {
     }
   }
 
-  async #drain(first, handler, { lease, signal, onError }) {
+  async #drain(first, handler, { ttl, signal, onError }) {
     for (let job = first; job !== undefined; ) {
       try {
         // No job sees what another has put into an AsyncLocalStorage.
@@ -127,12 +127,12 @@ class Queue {
       }
       if (signal?.aborted) return leaveLoop(job)
       // If an error lasts, the waiting claim throws it.
-      job = await this.#claim(native.bucketNextJob, { lease, wait: 0 }, signal).catch(() => {})
+      job = await this.#claim(native.bucketNextJob, { ttl, wait: 0 }, signal).catch(() => {})
     }
   }
 
   async *jobs(o = {}) {
-    options.checkNames(o, ['lease', 'wait', 'signal'])
+    options.checkNames(o, ['ttl', 'wait', 'signal'])
     prepare()
     for (let job; (job = await this.#next(o)); ) {
       let goesOn = false
@@ -167,8 +167,8 @@ class Queue {
     }
   }
 
-  retry(id, o = {}) {
-    return this.#change(native.bucketRetryJob, id, o)
+  requeue(id, o = {}) {
+    return this.#change(native.bucketRequeueJob, id, o)
   }
 
   discard(id, o = {}) {
@@ -228,7 +228,7 @@ async function handle(job, fn) {
   }
 }
 
-/** If this does not arrive, the job returns after its lease. */
+/** If this does not arrive, the job returns after its ttl. */
 async function failUnlessEnded(job, error) {
   if (!nativeOf(job).hasEnded) await job.fail(error).catch(() => {})
 }

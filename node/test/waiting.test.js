@@ -240,7 +240,7 @@ test('wrong_arguments_are_refused_and_change_nothing', async (t) => {
     () => mail.claim(() => {}),
     () => mail.claim({}, 'no function'),
     () => mail.claim({ timeout: 5 }),
-    () => mail.retry(7),
+    () => mail.requeue(7),
     () => db.watch(undefined),
     () => db.watch('k', { prefix: 'k' }),
     () => db.watch({ key: 'k' }),

@@ -133,7 +133,7 @@ def _work(
     /,
     *,
     concurrency: int = 8,
-    lease: Seconds = 30,
+    ttl: Seconds = 30,
     wait: Seconds | None = None,
 ) -> None:
     """Calls `handler` with each job, in up to `concurrency` threads. The job is done if that returns, and fails if it raises.
@@ -143,7 +143,7 @@ def _work(
     """
     from ._worker import work
 
-    work(self, handler, concurrency=concurrency, lease=lease, wait=wait)
+    work(self, handler, concurrency=concurrency, ttl=ttl, wait=wait)
 
 
 # Not a native method: at its exit, Python aborts if it ends a daemon thread within one.

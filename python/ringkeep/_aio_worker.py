@@ -22,27 +22,27 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-async def await_job(queue: Queue[T], lease: Seconds, wait: Seconds | None) -> Claim[T] | None:
+async def await_job(queue: Queue[T], ttl: Seconds, wait: Seconds | None) -> Claim[T] | None:
     """Claims the next job of a loop. Without a `wait`, it outlasts outages."""
     while wait is None:
         try:
-            if job := await queue._next(lease, _worker.REPORT_INTERVAL):
+            if job := await queue._next(ttl, _worker.REPORT_INTERVAL):
                 return job
         except Error as error:
             _worker.report_outage(error)
             await asyncio.sleep(_worker.RETRY_PAUSE)
-    return await queue._next(lease, wait)
+    return await queue._next(ttl, wait)
 
 
 class Worker(Generic[T]):
     """One call of `work`."""
 
-    def __init__(self, queue: Queue[T], handler: Callable[[Claim[T]], object], concurrency: int, lease: Seconds) -> None:
+    def __init__(self, queue: Queue[T], handler: Callable[[Claim[T]], object], concurrency: int, ttl: Seconds) -> None:
         _worker.prepare(handler, concurrency)
         self._queue = queue
         self._handler = handler
         self._concurrency = concurrency
-        self._lease = lease
+        self._ttl = ttl
         #: The tasks, each with its first job.
         self._tasks: dict[asyncio.Task[None], Claim[T]] = {}
         self._is_stopping = False
@@ -63,7 +63,7 @@ class Worker(Generic[T]):
 
     async def _start_task(self, wait: Seconds | None) -> bool:
         was_busy = bool(self._tasks)
-        if job := await await_job(self._queue, self._lease, wait):
+        if job := await await_job(self._queue, self._ttl, wait):
             task = asyncio.create_task(self._drain(job))
             self._tasks[task] = job
             task.add_done_callback(self._tasks.pop)
@@ -86,7 +86,7 @@ class Worker(Generic[T]):
                 await asyncio.create_task(self._handle(job))
                 if self._is_stopping:
                     return await job._leave_loop()
-                job = await self._queue._next(self._lease, 0)
+                job = await self._queue._next(self._ttl, 0)
 
     async def _handle(self, job: Claim[T]) -> None:
         try:

@@ -53,13 +53,13 @@ class Queue(Generic[T]):
             raise
         return await settled(outcome)
 
-    async def claim(self, *, lease: Seconds = 30, wait: Seconds = 0) -> Claim[T] | None:
+    async def claim(self, *, ttl: Seconds = 30, wait: Seconds = 0) -> Claim[T] | None:
         """Claims the oldest job, to be used in `async with`. Returns None if there is none after `wait` seconds.
 
-        The claim is renewed in the background. If this process dies, another gets the job after `lease` seconds.
+        The claim is renewed in the background. If this process dies, another gets the job after `ttl` seconds.
         A job that arrives while this call is cancelled goes back to the queue.
         """
-        native = await settled(self._native.claim(lease=lease, wait=wait))
+        native = await settled(self._native.claim(ttl=ttl, wait=wait))
         return None if native is None else Claim(native)
 
     async def work(
@@ -68,7 +68,7 @@ class Queue(Generic[T]):
         /,
         *,
         concurrency: int = 8,
-        lease: Seconds = 30,
+        ttl: Seconds = 30,
         wait: Seconds | None = None,
     ) -> None:
         """Awaits `handler` with each job, up to `concurrency` at once. A plain function runs in a thread. The job is done
@@ -79,15 +79,15 @@ class Queue(Generic[T]):
         """
         from ._aio_worker import Worker
 
-        await Worker(self, handler, concurrency, lease).run(wait)
+        await Worker(self, handler, concurrency, ttl).run(wait)
 
-    async def jobs(self, *, lease: Seconds = 30, wait: Seconds | None = None) -> AsyncIterator[Claim[T]]:
+    async def jobs(self, *, ttl: Seconds = 30, wait: Seconds | None = None) -> AsyncIterator[Claim[T]]:
         """Yields the jobs for a loop of your own, which stops as `work` does. Use each in `async with`, or it is not done."""
         from ._aio_worker import await_job
 
         _replica.handle_sigterm()
         with suppress(Closed):
-            while job := await await_job(self, lease, wait):
+            while job := await await_job(self, ttl, wait):
                 # A job that nobody has looked at would return at once, and for ever.
                 _ = job.id
                 try:
@@ -97,8 +97,8 @@ class Queue(Generic[T]):
                     raise
                 del job
 
-    async def _next(self, lease: Seconds, wait: Seconds | None) -> Claim[T] | None:
-        native = await settled(self._native._next(lease, wait))
+    async def _next(self, ttl: Seconds, wait: Seconds | None) -> Claim[T] | None:
+        native = await settled(self._native._next(ttl, wait))
         return None if native is None else Claim(native)
 
     async def stats(self) -> QueueStats:
@@ -113,9 +113,9 @@ class Queue(Generic[T]):
             for fields in page:
                 yield DeadJob(*fields)
 
-    async def retry(self, id: str, /) -> bool:
+    async def requeue(self, id: str, /) -> bool:
         """Puts a dead job back into the queue, with new attempts. Returns False if no dead job has this id."""
-        return await settled(self._native.retry(id))
+        return await settled(self._native.requeue(id))
 
     async def discard(self, id: str, /) -> bool:
         """Deletes a dead job. Returns False if no dead job has this id."""

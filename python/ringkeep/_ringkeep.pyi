@@ -261,25 +261,25 @@ class Queue(Generic[_T]):
     """Jobs that workers claim, the oldest first. Each job is delivered at least once."""
     def push(self, value: _T | Value, /, *, delay: Seconds = 0, traceparent: str | None = None, timeout: Seconds | None = None, retry: str | None = None) -> str:
         """Adds a job, which can be claimed after `delay` seconds. Returns its id."""
-    def claim(self, *, lease: Seconds = 30, wait: Seconds = 0) -> Claim[_T] | None:
+    def claim(self, *, ttl: Seconds = 30, wait: Seconds = 0) -> Claim[_T] | None:
         """Claims the oldest job, to be used in `with`. Returns None if there is none after `wait` seconds."""
-    def work(self, handler: Callable[[Claim[_T]], object], /, *, concurrency: int = 8, lease: Seconds = 30, wait: Seconds | None = None) -> None:
+    def work(self, handler: Callable[[Claim[_T]], object], /, *, concurrency: int = 8, ttl: Seconds = 30, wait: Seconds | None = None) -> None:
         """Calls `handler` with each job, in up to `concurrency` threads. The job is done if that returns, and fails if it raises.
 
         Outlasts outages. Stops at `close`, at SIGTERM, or after `wait` seconds without a job, and waits for its running jobs.
         """
-    def jobs(self, *, lease: Seconds = 30, wait: Seconds | None = None) -> Iterator[Claim[_T]]:
+    def jobs(self, *, ttl: Seconds = 30, wait: Seconds | None = None) -> Iterator[Claim[_T]]:
         """Yields the jobs for a loop of your own, which stops as `work` does. Use each in `with`, or it is not done."""
     def stats(self) -> QueueStats:
         """Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready."""
     def dead(self) -> Iterator[DeadJob[_T]]:
         """Yields the jobs that have used up their attempts."""
-    def retry(self, id: str, /) -> bool:
+    def requeue(self, id: str, /) -> bool:
         """Puts a dead job back into the queue. Returns False if no dead job has this id."""
     def discard(self, id: str, /) -> bool:
         """Deletes a dead job. Returns False if no dead job has this id."""
     def _dead(self, after: str | None, /) -> list[tuple[str, _T, int, str | None]]: ...
-    def _next(self, lease: Seconds, wait: Seconds | None, /) -> Claim[_T] | None: ...
+    def _next(self, ttl: Seconds, wait: Seconds | None, /) -> Claim[_T] | None: ...
     @classmethod
     def __class_getitem__(cls, key: Any) -> GenericAlias: ...
 

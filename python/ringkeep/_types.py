@@ -187,8 +187,8 @@ class TlsConfig(TypedDict, total=False):
     - `cert`: The certificate of this process, followed by any intermediate certificates.
     - `key`: The private key of this process.
     - `ca`: The certificate authority of the cluster. All certificates that it has signed are accepted.
-    - `tokens`: For nodes: the TOML file with the tokens of clients without a certificate. `ringkeep tools token`
-      writes it.
+    - `tokens`: For nodes: the TOML file with the tokens of clients without a certificate. `ringkeep tools
+      token` writes it.
     """
 
     cert: PathLike
@@ -237,8 +237,8 @@ class Settings(TypedDict, total=False):
       members that only pause.
     - `archive_caches`: Archives the values of buckets that evict, too. Otherwise they come back empty.
     - `finish_upgrade_after_ms`: How long all members must run a new release before the cluster uses its
-      formats. Until then, the release can be rolled back. 0 waits for `ringkeep cluster finish-upgrade`. Give all
-      members the same value.
+      formats. Until then, the release can be rolled back. 0 waits for `ringkeep cluster finish-upgrade`. Give
+      all members the same value.
     - `timeout_ms`: Default time limit of an operation. Long enough for a failover, but still bearable for a
       person.
     - `threads`: Number of threads that serve requests. 0 means one per core; nodes in applications use at most

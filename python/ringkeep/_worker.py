@@ -74,15 +74,15 @@ def report_outage(error: Error, /) -> None:
     _logger.warning("a worker gets no jobs, and keeps trying: %s", error)
 
 
-def _await_job(queue: Queue[T], lease: Seconds, wait: Seconds | None) -> Claim[T] | None:
+def _await_job(queue: Queue[T], ttl: Seconds, wait: Seconds | None) -> Claim[T] | None:
     while wait is None:
         try:
-            if job := queue._next(lease, REPORT_INTERVAL):
+            if job := queue._next(ttl, REPORT_INTERVAL):
                 return job
         except Error as error:
             report_outage(error)
             time.sleep(RETRY_PAUSE)
-    return queue._next(lease, wait)
+    return queue._next(ttl, wait)
 
 
 def prepare(handler: Any, concurrency: object, /) -> None:
@@ -94,11 +94,11 @@ def prepare(handler: Any, concurrency: object, /) -> None:
     _replica.handle_sigterm()
 
 
-def jobs(queue: Queue[T], /, *, lease: Seconds = 30, wait: Seconds | None = None) -> Iterator[Claim[T]]:
+def jobs(queue: Queue[T], /, *, ttl: Seconds = 30, wait: Seconds | None = None) -> Iterator[Claim[T]]:
     """Claims one job after the other."""
     _replica.handle_sigterm()
     with suppress(Closed):
-        while job := _await_job(queue, lease, wait):
+        while job := _await_job(queue, ttl, wait):
             # A job that nobody has looked at would return at once, and for ever.
             _ = job.id
             try:
@@ -115,19 +115,19 @@ def work(
     /,
     *,
     concurrency: int = 8,
-    lease: Seconds = 30,
+    ttl: Seconds = 30,
     wait: Seconds | None = None,
 ) -> None:
     """Runs the handler for each job."""
     prepare(handler, concurrency)
-    _Worker(queue, handler, lease).run(concurrency, wait)
+    _Worker(queue, handler, ttl).run(concurrency, wait)
 
 
 class _Worker(Generic[T]):
-    def __init__(self, queue: Queue[T], handler: Callable[[Claim[T]], object], lease: Seconds) -> None:
+    def __init__(self, queue: Queue[T], handler: Callable[[Claim[T]], object], ttl: Seconds) -> None:
         self._queue = queue
         self._handler = handler
-        self._lease = lease
+        self._ttl = ttl
         self._context = contextvars.copy_context()
         self._coroutines = _EventLoop()
         self._is_stopping = False
@@ -152,7 +152,7 @@ class _Worker(Generic[T]):
     def _start_thread(self, wait: Seconds | None) -> bool:
         """Waits for a job. Returns False if the worker is idle. A running job may still push others, or return."""
         was_busy = bool(self._threads)
-        job = _await_job(self._queue, self._lease, wait)
+        job = _await_job(self._queue, self._ttl, wait)
         with self._ended:
             if job:
                 thread = threading.Thread(target=self._drain, args=[job], name="ringkeep-worker", daemon=True)
@@ -179,7 +179,7 @@ class _Worker(Generic[T]):
                     self._context.copy().run(self._handle, job)
                     if self._is_stopping:
                         return job._leave_loop()
-                    job = self._queue._next(self._lease, 0)
+                    job = self._queue._next(self._ttl, 0)
         finally:
             with self._ended:
                 self._threads.pop(threading.current_thread(), None)

@@ -339,16 +339,16 @@ class _SyncQueue(_Queue):
     work = _worker.work
     jobs = _worker.jobs
 
-    def _next(self, lease: Seconds, wait: Seconds | None) -> Any:
-        return self._in_loop(self._target._next(lease, wait))
+    def _next(self, ttl: Seconds, wait: Seconds | None) -> Any:
+        return self._in_loop(self._target._next(ttl, wait))
 
 
 class _AioQueue(_Queue):
     work = aio.Queue.work
     jobs = aio.Queue.jobs
 
-    async def _next(self, lease: Seconds, wait: Seconds | None) -> Any:
-        return self._in_loop(await self._target._next(lease, wait))
+    async def _next(self, ttl: Seconds, wait: Seconds | None) -> Any:
+        return self._in_loop(await self._target._next(ttl, wait))
 
 
 class _Held(_Block):

@@ -32,7 +32,7 @@ def test_the_workers_of_multiprocessing_use_inherited_handles(run: Run, store: s
         other = asyncio.run(ringkeep.aio.{store})
         json, queue, flags = db.bucket("default", codec="json"), db.queue("q"), db.mirror(prefix="flag")
         queue.push("job")
-        job, lock = queue.claim(lease=600), db.lock("lock", ttl=600)
+        job, lock = queue.claim(ttl=600), db.lock("lock", ttl=600)
 
         def work(number):
             os.chdir("/")

@@ -386,7 +386,7 @@ def test_a_restore_gives_a_queue_that_is_in_use_the_jobs_of_its_point(tmp_path: 
         for value in ("dead", "claimed", "waiting"):
             queue.push(value)
         queue.push("delayed", delay=3600)
-        claims = [queue.claim(lease=600), queue.claim(lease=600)]
+        claims = [queue.claim(ttl=600), queue.claim(ttl=600)]
         assert claims[0] is not None
         claims[0].release()
         db.cluster.wait_archived()

@@ -33,7 +33,7 @@ with ringkeep.open("data", listen="127.0.0.1:0", create=True, n=1) as db:
     for change in names.watch(prefix="a"):
         changed: str | None = change.value
     beta: str = names.mirror(prefix="flags:").get("flags:beta", "off")
-    if job := names.queue("mail").claim(lease=30, wait=20):
+    if job := names.queue("mail").claim(ttl=30, wait=20):
         with job:
             mail: str = job.value
     pause: float = db.rate_limit("user:7", limit=100, per=60).retry_after

@@ -26,7 +26,7 @@ WAITS = ["queue.claim(wait=3600)", "watch.next()", "messages.next(3600)", 'db.lo
 def test_a_job_is_done_at_the_end_of_with_and_an_exception_gives_it_back(db: ringkeep.Node) -> None:
     mail = db.bucket("default", codec="json").queue("mail")
     pushed = mail.push({"to": "ada"})
-    with pytest.raises(ZeroDivisionError), mail.claim(lease=30, wait=20):
+    with pytest.raises(ZeroDivisionError), mail.claim(ttl=30, wait=20):
         raise ZeroDivisionError
     with mail.claim(wait=TIMEOUT) as job:
         assert (job.id, job.value, job.attempts) == (pushed, {"to": "ada"}, 2)
@@ -36,7 +36,7 @@ def test_a_job_is_done_at_the_end_of_with_and_an_exception_gives_it_back(db: rin
 def test_a_deleted_claim_gives_its_job_back(db: ringkeep.Node) -> None:
     queue = db.queue("q")
     queue.push("a")
-    assert queue.claim(lease=3600).value == b"a"
+    assert queue.claim(ttl=3600).value == b"a"
     assert queue.claim(wait=TIMEOUT).attempts == 2
 
 
@@ -101,7 +101,7 @@ def test_a_watch_goes_on_after_a_value_that_does_not_fit_the_codec(db: ringkeep.
         'db.queue("q").push("a", delay=-1)',
         'db.queue("q").claim(wait="soon")',
         'db.queue("q", max_attempts=-1)',
-        'db.queue("q").retry(7)',
+        'db.queue("q").requeue(7)',
         'db.rate_limit("k", limit=1.5, per=60)',
         'db.rate_limit("k", limit=1, per=float("nan"))',
         'db.lock("k", permits=2**40)',
@@ -259,7 +259,7 @@ def test_tasks_that_are_cancelled_at_any_moment_lose_nothing() -> None:
 
                 assert (await cancelled(watch.next, after(node.put, b"k" + value), turns)).value == value
                 assert (await cancelled(messages.next, after(node.publish, "c"), turns)).value == value
-                claim = lambda: queue.claim(lease=3600, wait=TIMEOUT)  # noqa: E731
+                claim = lambda: queue.claim(ttl=3600, wait=TIMEOUT)  # noqa: E731
                 async with await cancelled(claim, after(node.queue("q").push), turns) as job:
                     assert (job.value, job.attempts) == (value, 1)
 

@@ -51,7 +51,7 @@ def test_a_loop_outlasts_an_outage_and_close_waits_for_its_job(tmp_path: Path) -
 def test_work_that_outlasts_close_keeps_its_job_and_its_lock(node: ringkeep.Node) -> None:
     node.queue("mail").push("job")
     db = ringkeep.connect(f"ringkeep://{node.address}", timeout=TIMEOUT)
-    job = db.queue("mail", max_attempts=1).claim(lease=3600)
+    job = db.queue("mail", max_attempts=1).claim(ttl=3600)
     assert job
     with pytest.raises(ringkeep.errors.Closed), job, db.lock("lock", ttl=3600):
         db.close(2)

@@ -42,7 +42,7 @@ class WaitingSteps:
         self.flavour.done(self.queue(step).push(octets(step["value"]), **keywords(step, "delay")))
 
     def op_claim(self, step: Step) -> Any:
-        claim = self.flavour.done(self.queue(step).claim(**keywords(step, "lease", "wait")))
+        claim = self.flavour.done(self.queue(step).claim(**keywords(step, "ttl", "wait")))
         if claim is None:
             return ABSENT
         self.handles[step["as"]] = claim
@@ -68,8 +68,8 @@ class WaitingSteps:
         first = self.flavour.done(anext(jobs, None)) if isinstance(jobs, AsyncIterator) else next(jobs, None)
         return ABSENT if first is None else first._asdict()
 
-    def op_retry_job(self, step: Step) -> Any:
-        return ("count", int(self.flavour.done(self.queue(step).retry(self.handles[step["claim"]].id))))
+    def op_requeue_job(self, step: Step) -> Any:
+        return ("count", int(self.flavour.done(self.queue(step).requeue(self.handles[step["claim"]].id))))
 
     def op_delete_queue(self, step: Step) -> Any:
         return ("count", self.flavour.done(self.bucket(step).delete_queue(step["queue"])))

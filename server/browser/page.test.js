@@ -120,11 +120,11 @@ test('keys are browsed by prefix, as plain text', async () => {
   await reads('tr[data-member="2"] [data-label="Memory"]', process.platform === 'linux' ? 'MB' : '–')
 })
 
-test('dead jobs are shown, retried and discarded', async () => {
+test('dead jobs are shown, requeued and discarded', async () => {
   await page.getByRole('button', { name: 'Show 2' }).click()
   await reads('#dead-rows', '<b>no server</b>')
   await picture('data')
-  await page.getByRole('button', { name: 'Retry job' }).first().click()
+  await page.getByRole('button', { name: 'Requeue job' }).first().click()
   await page.getByRole('button', { name: 'Show 1' }).waitFor()
   await page.getByRole('button', { name: 'Discard job' }).click()
   await page.locator('#confirm').click()

@@ -57,7 +57,7 @@ void nulls_in_queues_feeds_and_mirrors_are_refused(void) {
   REFUSED(rk_claim_release(NULL, 0, &err));
   REFUSED(rk_count_jobs(NULL, KEY, &counts, &err));
   REFUSED(rk_dead_jobs(NULL, KEY, count_dead, NULL, &err));
-  REFUSED(rk_retry_job(NULL, KEY, KEY, &err));
+  REFUSED(rk_requeue_job(NULL, KEY, KEY, &err));
   REFUSED(rk_discard_job(NULL, KEY, KEY, &err));
   REFUSED(rk_delete_queue(NULL, KEY, NULL, NULL, &err));
   GIVES(RK_INVALID_ARGUMENT, rk_delete_queue_async(NULL, KEY, NULL, NULL, NULL, NULL, NULL));

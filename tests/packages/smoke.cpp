@@ -88,7 +88,7 @@ static bool queues(ringkeep::Store &db) {
     if (!job || job->id() != id || job->value() != "hello" || job->attempts() != attempt) return false;
   }
   auto dead = mail.dead();
-  if (mail.claim() || dead.size() != 1 || dead[0].id != id || !mail.dead(0).empty() || !mail.retry(id) || mail.discard(id)) return false;
+  if (mail.claim() || dead.size() != 1 || dead[0].id != id || !mail.dead(0).empty() || !mail.requeue(id) || mail.discard(id)) return false;
   mail.push("last");
   try {
     mail.jobs([](ringkeep::Claim &job) {

@@ -60,7 +60,7 @@ class Shop:
     async def send_mails(self):
         """Notes each step in a file that all replicas share, so the check does not depend on the store."""
         with open("../mails", "a", buffering=1) as journal:
-            async for job in self.mail.jobs(lease=10):
+            async for job in self.mail.jobs(ttl=10):
                 journal.write(f"sent {job.value}\n")
                 await asyncio.sleep(0.1)
                 with contextlib.suppress(Error):

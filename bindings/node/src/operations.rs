@@ -255,14 +255,14 @@ pub(crate) fn bucket_claim(
     bucket: &External<Bucket>,
     id: u32,
     queue: Octets,
-    lease: Option<f64>,
+    ttl: Option<f64>,
     wait: Option<f64>,
     max_attempts: Option<f64>,
     backoff: Option<f64>,
 ) -> i64 {
     bucket.run(id, || Ok(Operation::Claim {
         queue: queue.0,
-        lease: lease.map(|lease| ringkeep_surface::options::duration("lease", lease)).transpose()?,
+        ttl: ttl.map(|ttl| ringkeep_surface::options::duration("ttl", ttl)).transpose()?,
         wait: wait.map(|wait| ringkeep_surface::options::duration("wait", wait)).transpose()?,
         max_attempts: max_attempts.map(|max_attempts| ringkeep_surface::options::count("max_attempts", max_attempts)).transpose()?,
         backoff: backoff.map(|backoff| ringkeep_surface::options::duration("backoff", backoff)).transpose()?,
@@ -274,14 +274,14 @@ pub(crate) fn bucket_next_job(
     bucket: &External<Bucket>,
     id: u32,
     queue: Octets,
-    lease: Option<f64>,
+    ttl: Option<f64>,
     wait: Option<f64>,
     max_attempts: Option<f64>,
     backoff: Option<f64>,
 ) -> i64 {
     bucket.run(id, || Ok(Operation::NextJob {
         queue: queue.0,
-        lease: lease.map(|lease| ringkeep_surface::options::duration("lease", lease)).transpose()?,
+        ttl: ttl.map(|ttl| ringkeep_surface::options::duration("ttl", ttl)).transpose()?,
         wait: wait.map(|wait| ringkeep_surface::options::duration("wait", wait)).transpose()?,
         max_attempts: max_attempts.map(|max_attempts| ringkeep_surface::options::count("max_attempts", max_attempts)).transpose()?,
         backoff: backoff.map(|backoff| ringkeep_surface::options::duration("backoff", backoff)).transpose()?,
@@ -304,8 +304,8 @@ pub(crate) fn bucket_dead_jobs(
 }
 
 #[napi]
-pub(crate) fn bucket_retry_job(bucket: &External<Bucket>, id: u32, queue: Octets, job: String) -> i64 {
-    bucket.run(id, || Ok(Operation::RetryJob { queue: queue.0, job }))
+pub(crate) fn bucket_requeue_job(bucket: &External<Bucket>, id: u32, queue: Octets, job: String) -> i64 {
+    bucket.run(id, || Ok(Operation::RequeueJob { queue: queue.0, job }))
 }
 
 #[napi]

@@ -51,17 +51,17 @@ impl Queue {
 
     /// Claims the oldest job, to be used in `with`. Returns None if there is none after `wait` seconds.
     ///
-    /// The claim is renewed in the background. If this process dies, another gets the job after `lease` seconds.
-    #[pyo3(signature = (*, lease=None, wait=None), text_signature = "($self, *, lease=30, wait=0)")]
+    /// The claim is renewed in the background. If this process dies, another gets the job after `ttl` seconds.
+    #[pyo3(signature = (*, ttl=None, wait=None), text_signature = "($self, *, ttl=30, wait=0)")]
     fn claim(
         &self,
         py: Python<'_>,
-        lease: Option<&Object<'_>>,
+        ttl: Option<&Object<'_>>,
         wait: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let operation = Operation::Claim {
             queue: self.name.clone(),
-            lease: options::time("lease", lease)?,
+            ttl: options::time("ttl", ttl)?,
             wait: options::time("wait", wait)?,
             max_attempts: self.max_attempts,
             backoff: self.backoff,
@@ -70,16 +70,16 @@ impl Queue {
     }
 
     /// Claims the next job of a worker's loop. Returns None if the loop ends.
-    #[pyo3(signature = (lease, wait, /))]
+    #[pyo3(signature = (ttl, wait, /))]
     fn _next(
         &self,
         py: Python<'_>,
-        lease: Option<&Object<'_>>,
+        ttl: Option<&Object<'_>>,
         wait: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let operation = Operation::NextJob {
             queue: self.name.clone(),
-            lease: options::time("lease", lease)?,
+            ttl: options::time("ttl", ttl)?,
             wait: options::time("wait", wait)?,
             max_attempts: self.max_attempts,
             backoff: self.backoff,
@@ -88,7 +88,7 @@ impl Queue {
     }
 
     /// Yields the jobs for a loop of your own, which stops as `work` does. Use each in `with`, or it is not done.
-    #[pyo3(signature = (**options), text_signature = "($self, *, lease=30, wait=None)")]
+    #[pyo3(signature = (**options), text_signature = "($self, *, ttl=30, wait=None)")]
     fn jobs<'py>(
         slf: &Bound<'py, Self>,
         options: Option<&Bound<'py, PyDict>>,
@@ -142,10 +142,10 @@ impl Queue {
 
     /// Puts a dead job back into the queue, with new attempts. Returns False if no dead job has this id.
     #[pyo3(signature = (id, /))]
-    fn retry(&self, id: &Object<'_>) -> PyResult<Py<PyAny>> {
+    fn requeue(&self, id: &Object<'_>) -> PyResult<Py<PyAny>> {
         self.bucket.run(
             id.py(),
-            Operation::RetryJob {
+            Operation::RequeueJob {
                 queue: self.name.clone(),
                 job: options::text("id", id)?,
             },

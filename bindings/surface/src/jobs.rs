@@ -175,7 +175,7 @@ pub enum JobEnd {
 /// A claim with the options of a call.
 pub(crate) fn request(
     mut queue: Queue,
-    lease: Option<Duration>,
+    ttl: Option<Duration>,
     max_attempts: Option<u64>,
     backoff: Option<Duration>,
 ) -> Result<ClaimJob> {
@@ -186,8 +186,8 @@ pub(crate) fn request(
     if let Some(backoff) = backoff {
         queue = queue.backoff(backoff);
     }
-    Ok(match lease {
-        Some(lease) => queue.claim().lease(lease),
+    Ok(match ttl {
+        Some(ttl) => queue.claim().ttl(ttl),
         None => queue.claim(),
     })
 }
@@ -263,8 +263,8 @@ pub(crate) async fn dead(queue: Queue, after: Option<String>) -> Result<Vec<Repl
         .collect())
 }
 
-pub(crate) async fn retry(queue: Queue, job: String) -> Result<bool> {
-    queue.retry(&job).await
+pub(crate) async fn requeue(queue: Queue, job: String) -> Result<bool> {
+    queue.requeue(&job).await
 }
 
 pub(crate) async fn discard(queue: Queue, job: String) -> Result<bool> {

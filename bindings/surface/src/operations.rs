@@ -71,7 +71,7 @@ pub enum Operation {
     /// Claims the oldest job of a queue. Replies with nothing if there is none after `wait`.
     Claim {
         queue: Bytes,
-        lease: Option<Duration>,
+        ttl: Option<Duration>,
         wait: Option<Duration>,
         max_attempts: Option<u64>,
         backoff: Option<Duration>,
@@ -80,7 +80,7 @@ pub enum Operation {
     /// worker must stop.
     NextJob {
         queue: Bytes,
-        lease: Option<Duration>,
+        ttl: Option<Duration>,
         wait: Option<Duration>,
         max_attempts: Option<u64>,
         backoff: Option<Duration>,
@@ -91,7 +91,7 @@ pub enum Operation {
     /// at the end.
     DeadJobs { queue: Bytes, after: Option<String> },
     /// Puts a dead job back into its queue. Replies whether it was there.
-    RetryJob { queue: Bytes, job: String },
+    RequeueJob { queue: Bytes, job: String },
     /// Deletes a dead job. Replies whether it was there.
     DiscardJob { queue: Bytes, job: String },
     /// Replies with a feed of the changes of a key, or of the keys with a prefix.
@@ -152,16 +152,16 @@ impl BucketHandle {
                 self.read(|bucket| self.get_or_lock(bucket, key, wait)),
             Operation::Push { queue, value, delay, traceparent, options } =>
                 self.write(options.retry.clone(), |bucket| bucket.queue(queue).push(value).delay(delay.unwrap_or_default()).traceparent(traceparent).options(options)),
-            Operation::Claim { queue, lease, wait, max_attempts, backoff } =>
-                self.write(None, |bucket| self.claim(jobs::request(bucket.queue(queue), lease, max_attempts, backoff), wait)),
-            Operation::NextJob { queue, lease, wait, max_attempts, backoff } =>
-                self.write(None, |bucket| self.next_job(jobs::request(bucket.queue(queue), lease, max_attempts, backoff), wait)),
+            Operation::Claim { queue, ttl, wait, max_attempts, backoff } =>
+                self.write(None, |bucket| self.claim(jobs::request(bucket.queue(queue), ttl, max_attempts, backoff), wait)),
+            Operation::NextJob { queue, ttl, wait, max_attempts, backoff } =>
+                self.write(None, |bucket| self.next_job(jobs::request(bucket.queue(queue), ttl, max_attempts, backoff), wait)),
             Operation::QueueStats { queue } =>
                 self.read(|bucket| jobs::stats(bucket.queue(queue))),
             Operation::DeadJobs { queue, after } =>
                 self.read(|bucket| jobs::dead(bucket.queue(queue), after)),
-            Operation::RetryJob { queue, job } =>
-                self.write(None, |bucket| jobs::retry(bucket.queue(queue), job)),
+            Operation::RequeueJob { queue, job } =>
+                self.write(None, |bucket| jobs::requeue(bucket.queue(queue), job)),
             Operation::DiscardJob { queue, job } =>
                 self.write(None, |bucket| jobs::discard(bucket.queue(queue), job)),
             Operation::Watch { key, prefix, timeout } =>

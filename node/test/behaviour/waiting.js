@@ -22,7 +22,7 @@ const WAITING = {
     await queueOf(this, step).push(bytes(step.value), { delay: step.delay_ms })
   },
   async claim(step) {
-    const job = await queueOf(this, step).claim({ lease: step.lease_ms, wait: step.wait_ms })
+    const job = await queueOf(this, step).claim({ ttl: step.ttl_ms, wait: step.wait_ms })
     if (job !== undefined) this.handles.set(step.as, job)
     return job
   },
@@ -44,8 +44,8 @@ const WAITING = {
   async dead_jobs(step) {
     return (await queueOf(this, step).dead().next()).value
   },
-  async retry_job(step) {
-    return [false, true].indexOf(await queueOf(this, step).retry(this.handles.get(step.claim).id))
+  async requeue_job(step) {
+    return [false, true].indexOf(await queueOf(this, step).requeue(this.handles.get(step.claim).id))
   },
   async delete_queue(step) {
     return this.bucket(step).deleteQueue(bytes(step.queue))

@@ -20,7 +20,7 @@ pub enum Right {
     Watch,
     /// Read keys, values and jobs.
     Read,
-    /// Retry and discard jobs.
+    /// Requeue and discard jobs.
     Write,
     /// Change members or start long operations.
     Administer,

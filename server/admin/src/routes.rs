@@ -60,7 +60,7 @@ enum Endpoint {
     Keys,
     Size,
     DeadJobs,
-    RetryJob,
+    RequeueJob,
     DiscardJob,
     Repair,
     Leave,
@@ -144,7 +144,7 @@ pub const ROUTES: &[Route] = &[
     get("/api/v1/keys", Right::Read, Endpoint::Keys),
     get("/api/v1/size", Right::Read, Endpoint::Size),
     get("/api/v1/dead", Right::Read, Endpoint::DeadJobs),
-    post("/api/v1/retry", Right::Write, Endpoint::RetryJob),
+    post("/api/v1/requeue", Right::Write, Endpoint::RequeueJob),
     post("/api/v1/discard", Right::Write, Endpoint::DiscardJob),
     post("/api/v1/repair", Right::Administer, Endpoint::Repair),
     post("/api/v1/leave", Right::Administer, Endpoint::Leave),
@@ -382,13 +382,13 @@ fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 /// their progress.
 async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Refused> {
     let task = match endpoint {
-        Endpoint::RetryJob | Endpoint::DiscardJob => {
+        Endpoint::RequeueJob | Endpoint::DiscardJob => {
             let job: OfJob = parse_json(body)?;
             let queue = node
                 .bucket(&job.bucket)
                 .queue(of_digits("key_hex", &job.key_hex)?);
             let was_dead = match endpoint {
-                Endpoint::RetryJob => queue.retry(&job.id).await?,
+                Endpoint::RequeueJob => queue.requeue(&job.id).await?,
                 _ => queue.discard(&job.id).await?,
             };
             return Ok(answer::json(

@@ -15,7 +15,7 @@ use ringkeep_ring::hash::tag;
 use tokio_util::sync::CancellationToken;
 
 use super::command::{Running, argument, call_of};
-use super::keyspace::{Keyspace};
+use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 use super::scan::Walk;

@@ -108,7 +108,7 @@ pub(super) enum RingCommand {
     /// Back up, restore, repair and recover the cluster, and manage its members.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Show the length and the age of each queue. List, retry and discard dead jobs.
+    /// Show the length and the age of each queue. List, requeue and discard dead jobs.
     Queues(Queues),
     /// List, create, change, clear and drop buckets.
     Buckets(Buckets),

@@ -43,7 +43,7 @@ enum JobCommand {
         id: String,
     },
     /// Queue dead jobs again, with new attempts.
-    Retry(Selection),
+    Requeue(Selection),
     /// Delete dead jobs.
     Discard(Selection),
 }
@@ -98,8 +98,8 @@ pub(super) async fn run(client: Client, out: Output, wanted: &Queues) -> Outcome
         None => list_queues(client, out, wanted).await,
         Some(JobCommand::Dead { queue }) => list_dead(named(queue), out, wanted.limit).await,
         Some(JobCommand::Show { queue, id }) => show(named(queue), out, id).await,
-        Some(JobCommand::Retry(jobs)) => {
-            change(named(&jobs.queue), out, jobs, "retried", Queue::retry).await
+        Some(JobCommand::Requeue(jobs)) => {
+            change(named(&jobs.queue), out, jobs, "requeued", Queue::requeue).await
         }
         Some(JobCommand::Discard(jobs)) => {
             change(named(&jobs.queue), out, jobs, "discarded", Queue::discard).await

@@ -57,7 +57,7 @@ async fn commands_reach_an_open_and_a_closed_directory() {
         &run(path, &format!("queues show mail {id}"), 0),
         &["ada@example.com"],
     );
-    run(path, &format!("queues retry mail {id}"), 0);
+    run(path, &format!("queues requeue mail {id}"), 0);
     contains(
         &run(path, &format!("queues discard mail {id}"), 1),
         &["no dead job"],

@@ -48,7 +48,7 @@ static void of_queue(world *w, json_t *step, const char *op, rk_bucket *b, const
   else if (IS("claim")) {
     named_handle *place = handle(w, step, "as");
     rk_claim_free(place->claim);
-    g->status = rk_claim(b, queue, number_of(step, "lease_ms"), number_of(step, "wait_ms"), number_of(step, "max_attempts"), number_of(step, "backoff_ms"),
+    g->status = rk_claim(b, queue, number_of(step, "ttl_ms"), number_of(step, "wait_ms"), number_of(step, "max_attempts"), number_of(step, "backoff_ms"),
                          &place->claim, &g->error);
     if (place->claim) g->answer = job_fields(rk_claim_value(place->claim), rk_claim_attempts(place->claim), rk_claim_error(place->claim));
   } else if (IS("queue_stats")) {
@@ -60,8 +60,8 @@ static void of_queue(world *w, json_t *step, const char *op, rk_bucket *b, const
     uint64_t deleted = 0;
     g->status = rk_delete_queue(b, queue, NULL, &deleted, &g->error);
     g->count = (int)deleted;
-  } else if (IS("retry_job") || IS("discard_job")) {
-    g->status = (IS("retry_job") ? rk_retry_job : rk_discard_job)(b, queue, rk_claim_id(handle(w, step, "claim")->claim), &g->error);
+  } else if (IS("requeue_job") || IS("discard_job")) {
+    g->status = (IS("requeue_job") ? rk_requeue_job : rk_discard_job)(b, queue, rk_claim_id(handle(w, step, "claim")->claim), &g->error);
     g->count = g->status == RK_OK;
   } else fail(w, "unknown op %s", op);
 }

@@ -51,7 +51,7 @@ async fn a_queue_delivers_the_oldest_job_first_and_buries_it_after_its_attempts(
             age: ms(70)
         }
     );
-    let held = mail.claim().lease(ms(300)).await.unwrap().unwrap();
+    let held = mail.claim().ttl(ms(300)).await.unwrap().unwrap();
     let job = mail.claim().wait(TIMEOUT).await.unwrap().unwrap();
     assert_eq!(
         (held.value(), job.value(), began.elapsed()),
@@ -67,7 +67,7 @@ async fn a_queue_delivers_the_oldest_job_first_and_buries_it_after_its_attempts(
         (1, &"a".into(), 2)
     );
     assert_eq!(mail.dead(Some(&first), 10).await.unwrap(), []);
-    assert!(mail.retry(&first).await.unwrap() && !mail.discard(&first).await.unwrap());
+    assert!(mail.requeue(&first).await.unwrap() && !mail.discard(&first).await.unwrap());
     let job = mail.claim().await.unwrap().unwrap();
     assert_eq!((job.attempts(), job.done().await.is_ok()), (1, true));
     assert_eq!(mail.stats().await.unwrap(), QueueStats::default());

@@ -21,8 +21,8 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::inner;
 use ringkeep_commands::{Call, Command, Inner, JobNotes, Reply, check_delay, pack, unpack};
 
-/// Default lease of a claim.
-const LEASE: Duration = Duration::from_secs(30);
+/// Default ttl of a claim.
+const TTL: Duration = Duration::from_secs(30);
 /// Default number of attempts.
 const ATTEMPTS_MAX: u32 = 5;
 /// Default pause after the first failure of a job.
@@ -79,7 +79,7 @@ pub struct Push {
 #[derive(Debug)]
 pub struct ClaimJob {
     queue: Queue,
-    lease: Duration,
+    ttl: Duration,
     wait: Duration,
 }
 
@@ -87,7 +87,7 @@ pub struct ClaimJob {
 #[derive(Debug)]
 pub struct Jobs {
     queue: Queue,
-    lease: Duration,
+    ttl: Duration,
 }
 
 request_options!(Push);
@@ -274,7 +274,7 @@ impl Queue {
     pub fn claim(&self) -> ClaimJob {
         ClaimJob {
             queue: self.clone(),
-            lease: LEASE,
+            ttl: TTL,
             wait: Duration::ZERO,
         }
     }
@@ -284,7 +284,7 @@ impl Queue {
     pub fn jobs(&self) -> Jobs {
         Jobs {
             queue: self.clone(),
-            lease: LEASE,
+            ttl: TTL,
         }
     }
 
@@ -362,10 +362,10 @@ impl Queue {
     ///
     /// # Errors
     /// As for a write.
-    pub async fn retry(&self, id: &str) -> Result<bool> {
+    pub async fn requeue(&self, id: &str) -> Result<bool> {
         self.revive(id, true)
             .await
-            .map_err(|error| error.during("retry"))
+            .map_err(|error| error.during("requeue"))
     }
 
     /// Deletes a dead job. Returns whether it was dead.
@@ -428,10 +428,10 @@ impl IntoFuture for Push {
 }
 
 impl Jobs {
-    /// See [`ClaimJob::lease`].
+    /// See [`ClaimJob::ttl`].
     #[must_use]
-    pub fn lease(self, lease: Duration) -> Self {
-        Self { lease, ..self }
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl, ..self }
     }
 
     /// Waits for the next job, also while the cluster cannot be reached. Returns `None` once the store closes.
@@ -439,13 +439,7 @@ impl Jobs {
     /// # Errors
     /// Those that are not retryable.
     pub async fn next(&self) -> Result<Option<Claim>> {
-        match self
-            .queue
-            .claim()
-            .lease(self.lease)
-            .wait(Duration::MAX)
-            .await
-        {
+        match self.queue.claim().ttl(self.ttl).wait(Duration::MAX).await {
             Err(error) if error.kind() == ErrorKind::Closed => Ok(None),
             claimed => Ok(claimed?.inspect(Claim::prefetch_next)),
         }
@@ -455,8 +449,8 @@ impl Jobs {
 impl ClaimJob {
     /// Sets the lease: how long the job stays claimed after this process has died. At least 100 ms, default 30 s.
     #[must_use]
-    pub fn lease(mut self, lease: Duration) -> Self {
-        self.lease = lease;
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
         self
     }
 
@@ -476,10 +470,10 @@ impl ClaimJob {
                     attempts_max,
                     backoff,
                 },
-            lease,
+            ttl,
             wait,
         } = self;
-        check_ttl("lease", lease)?;
+        check_ttl("ttl", ttl)?;
         check_delay(delay_ms(backoff))
             .map_err(|_| Error::invalid("backoff exceeds ten years: check its unit"))?;
         if attempts_max == 0 {
@@ -488,10 +482,10 @@ impl ClaimJob {
             ));
         }
         let subject = Subject::Job { attempts_max };
-        let guard = if let Some(guard) = Guard::prefetched(&bucket, &name, lease, subject) {
+        let guard = if let Some(guard) = Guard::prefetched(&bucket, &name, ttl, subject) {
             guard
         } else {
-            let guard = Guard::new(bucket, name, lease, subject)?;
+            let guard = Guard::new(bucket, name, ttl, subject)?;
             let Ok(_) = guard.acquire(Some(wait)).await? else {
                 return Ok(None);
             };

@@ -63,11 +63,11 @@ function deadRow({ id, value, attempts, error }, queue) {
   const body = { ...queue, id }
   const done = ({ was_dead: wasDead }) => {
     made.remove()
-    find('dead-note').textContent = wasDead ? '' : `Nothing was changed: somebody else has retried or discarded job ${id}.`
+    find('dead-note').textContent = wasDead ? '' : `Nothing was changed: somebody else has requeued or discarded job ${id}.`
     return queues()
   }
   // The second click of a double click would hit the next job.
-  const retry = ({ detail: clicks }) => clicks < 2 && ask('/api/v1/retry', body).then(done, (refusal) => (find('dead-note').textContent = refusal.message))
+  const requeue = ({ detail: clicks }) => clicks < 2 && ask('/api/v1/requeue', body).then(done, (refusal) => (find('dead-note').textContent = refusal.message))
   const discard = () =>
     confirm({ title: 'Discard this job?', consequence: `Job ${id} is deleted, and never runs.`, act: 'Discard', path: '/api/v1/discard', body, done })
   const made = element(
@@ -76,7 +76,7 @@ function deadRow({ id, value, attempts, error }, queue) {
     element('td', {}, valueOf(value), element('small', { class: 'id' }, id)),
     element('td', { class: 'fault' }, valueOf(error ?? '–')),
     figureCell(amount(attempts)),
-    element('td', {}, action('Retry', retry, `Retry job ${id}`), ' ', action('Discard…', discard, `Discard job ${id}`)),
+    element('td', {}, action('Requeue', requeue, `Requeue job ${id}`), ' ', action('Discard…', discard, `Discard job ${id}`)),
   )
   return made
 }

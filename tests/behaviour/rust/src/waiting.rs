@@ -16,7 +16,7 @@ use crate::world::World;
 #[rustfmt::skip]
 pub(crate) const STEPS: [&str; 21] = [
     "get_or_set", "rate_limit", "push", "claim", "check_claim", "done", "give_back", "queue_stats", "dead_jobs",
-    "retry_job", "discard_job", "delete_queue", "watch_keys", "subscribe", "publish", "next", "close_feed", "mirror",
+    "requeue_job", "discard_job", "delete_queue", "watch_keys", "subscribe", "publish", "next", "close_feed", "mirror",
     "mirror_get", "mirror_sync", "fail_job",
 ];
 const ABSENT: Gave = Gave::Value(None);
@@ -141,7 +141,7 @@ async fn about_queues(
         "value",
         "claim",
         "delay_ms",
-        "lease_ms",
+        "ttl_ms",
         "wait_ms",
         "max_attempts",
         "backoff_ms",
@@ -167,8 +167,8 @@ async fn about_queues(
         "claim" => {
             let name = step.text("as")?;
             let mut claim = queue.claim().wait(step.time("wait_ms").unwrap_or_default());
-            if let Some(lease) = step.time("lease_ms") {
-                claim = claim.lease(lease);
+            if let Some(ttl) = step.time("ttl_ms") {
+                claim = claim.ttl(ttl);
             }
             claim.await.map(|claim| {
                 let Some(claim) = claim else { return ABSENT };
@@ -190,8 +190,8 @@ async fn about_queues(
                 })
             })
         }
-        "retry_job" => queue
-            .retry(named(&handles.claims, step, "claim")?.id())
+        "requeue_job" => queue
+            .requeue(named(&handles.claims, step, "claim")?.id())
             .await
             .map(counted),
         "discard_job" => queue

@@ -95,7 +95,7 @@ impl Run<'_> {
         while self.is_on() {
             let claim = queue(bucket)
                 .claim()
-                .lease(LEASE)
+                .ttl(LEASE)
                 .wait(Duration::from_millis(self.below(2_000)));
             let patience = self
                 .world
@@ -212,7 +212,7 @@ impl Run<'_> {
         // The first round lets the leases end, and buries the jobs that had their last attempt.
         for _ in 0..2 {
             for dead in queue.dead(None, 1_000).await.unwrap_or_default() {
-                drop(queue.retry(&dead.id).await);
+                drop(queue.requeue(&dead.id).await);
             }
             while let Ok(Some(claim)) = queue.claim().wait(LEASE * 4).await {
                 self.finish(&self.receive(claim)).await;

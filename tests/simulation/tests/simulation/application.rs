@@ -213,7 +213,7 @@ fn done_never_denies_that_it_has_deleted_its_job() {
             queue.push("job").await.unwrap();
             let claim = queue
                 .claim()
-                .lease(Duration::from_secs(3))
+                .ttl(Duration::from_secs(3))
                 .await
                 .unwrap()
                 .unwrap();
