@@ -78,11 +78,11 @@ impl NextEpoch {
             // Its partitions were already assigned to others, so treat the new member like any joining one.
             next.replan();
         } else {
-            let mut target = next.goal().with_replaced(old, number);
+            let mut target = next.target().with_replaced(old, number);
             if !is_alike {
                 target = place(&target, &next.placed_members(), next.partitions);
             }
-            next.aim(&target);
+            next.set_target(&target);
         }
         Ok((next.0, number))
     }
@@ -210,7 +210,7 @@ impl NextEpoch {
             }
         }
         check_data_centres(&relocated)?;
-        if self.proven_members().is_empty() {
+        if self.full_members().is_empty() {
             return Err(Error::invalid(format!(
                 "n{number} is the last node that could store the data in the meantime: add another node \
                     first"
@@ -279,7 +279,7 @@ impl NextEpoch {
         Ok((next, number))
     }
 
-    /// Marks a member as departing, and chooses the voters. Promotes the newcomers if no proven member would stay.
+    /// Marks a member as departing, and chooses the voters. Promotes the newcomers if no full member would stay.
     fn without(self, number: NodeNumber, departure: Departure) -> Result<Self> {
         if self.departing.get(&number) == Some(&departure) {
             return Err(Error::invalid(format!(
@@ -303,7 +303,7 @@ impl NextEpoch {
             // No other node could hold the data, so relocating members stay where they are.
             next.relocating.clear();
         }
-        if next.proven_members().is_empty() {
+        if next.full_members().is_empty() {
             let newcomers = next.remaining_members().into_keys().collect();
             next.promote(&newcomers);
         }
@@ -325,20 +325,20 @@ impl NextEpoch {
         let is_left_out = |member: &Member| {
             member.on_probation
                 && !placed.contains(&member)
-                && self.goal().lists_node(member.number)
+                && self.target().lists_node(member.number)
         };
         let returns = |member: &&Member| {
             member.ephemeral
                 && self.placement.lists_node(member.number)
-                && !self.goal().lists_node(member.number)
+                && !self.target().lists_node(member.number)
         };
         let previous = if self.members.values().any(is_left_out) || placed.iter().any(returns) {
             &self.placement
         } else {
-            self.goal()
+            self.target()
         };
         let target = place(previous, &placed, self.partitions);
-        self.aim(&target);
+        self.set_target(&target);
     }
 }
 

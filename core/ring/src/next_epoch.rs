@@ -190,7 +190,7 @@ impl NextEpoch {
     }
 
     /// Sets the target placement. Before the seal no data exists, so the target applies at once.
-    pub(super) fn aim(&mut self, target: &Placement) {
+    pub(super) fn set_target(&mut self, target: &Placement) {
         if !self.sealed {
             let before = std::mem::replace(&mut self.placement, target.clone());
             return self.mark_changed(|now, partition, bucket| {
@@ -226,7 +226,7 @@ impl NextEpoch {
     /// Changes the replica count of a bucket. Its partitions get their new owners through moves.
     pub(super) fn resize(&mut self, bucket: BucketId, n: &Replicas) {
         let partitions: BTreeSet<PartitionId> = self.partition_ids().collect();
-        let goal = self.goal().clone();
+        let goal = self.target().clone();
         let sealed = self.sealed;
         let Some(settings) = self.0.buckets.get_mut(&bucket).filter(|old| old.n != *n) else {
             return;

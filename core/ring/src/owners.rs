@@ -158,7 +158,7 @@ impl Topology {
     }
 
     /// Returns the placement after all planned moves.
-    pub(super) fn goal(&self) -> &Placement {
+    pub(super) fn target(&self) -> &Placement {
         self.target.as_ref().unwrap_or(&self.placement)
     }
 
@@ -189,7 +189,9 @@ impl<'a> ReplicaSet<'a> {
     /// Returns the next owners, after the planned move.
     #[must_use]
     pub fn following(&self) -> Nodes {
-        self.topology.goal().owners(self.partition, &self.bucket.n)
+        self.topology
+            .target()
+            .owners(self.partition, &self.bucket.n)
     }
 
     /// Returns the sets of owners that each need a quorum: the current and, in the joint stage, the next one.
@@ -223,7 +225,7 @@ impl<'a> ReplicaSet<'a> {
         if self.topology.is_joint(self.partition) {
             sets.push(
                 self.topology
-                    .goal()
+                    .target()
                     .fallbacks(self.partition, &self.bucket.n),
             );
         }

@@ -1,5 +1,5 @@
 //! The place of newcomers in the topology. A *newcomer* is an ephemeral member on probation; all other members are
-//! *proven*. A newcomer copies its share in the joint stage, but that stage does not end. So the present owners keep
+//! *full members*. A newcomer copies its share in the joint stage, but that stage does not end. So the present owners keep
 //! all data, and any number of newcomers can die. See decision 0061.
 
 use std::collections::BTreeSet;
@@ -48,19 +48,19 @@ impl Topology {
 
     /// Returns the staying members, without newcomers.
     #[must_use]
-    pub fn proven_members(&self) -> Vec<&Member> {
+    pub fn full_members(&self) -> Vec<&Member> {
         let mut members = self.staying_members();
         members.retain(|member| !member.on_probation);
         members
     }
 
-    /// Whether exactly two members are proven. A third then helps if it lives, and does no harm if it dies.
+    /// Whether there are exactly two full members. A third then helps if it lives, and does no harm if it dies.
     #[must_use]
     pub fn lacks_third_member(&self) -> bool {
-        self.proven_members().len() == COPIES_MIN - 1
+        self.full_members().len() == COPIES_MIN - 1
     }
 
-    /// Whether a proven member departs, or a partition has fewer owners than the proven members could give it.
+    /// Whether a full member departs, or a partition has fewer owners than the full members could give it.
     pub(super) fn is_short_of_copies(&self) -> bool {
         if self
             .departing
@@ -69,12 +69,12 @@ impl Topology {
         {
             return true;
         }
-        let proven = self.proven_members().len();
+        let full = self.full_members().len();
         let is_short = |partition: PartitionId, bucket: &BucketSettings| {
             let Replicas::Count(count) = bucket.n else {
                 return false;
             };
-            self.replica_set(partition, bucket).present().len() < proven.min(count.into())
+            self.replica_set(partition, bucket).present().len() < full.min(count.into())
         };
         self.partition_ids().any(|partition| {
             self.kinds(partition)
@@ -91,7 +91,7 @@ impl Topology {
             return staying;
         };
         if self.is_short_of_copies() {
-            return self.proven_members();
+            return self.full_members();
         }
         let predecessor = self.predecessor(newcomer);
         staying.retain(|member| Some(member.number) != predecessor);
@@ -101,8 +101,8 @@ impl Topology {
     /// The member whose places the only newcomer in a ring of three gets in the target. The newcomer then copies all
     /// partitions, so whichever member leaves during the probation has nothing to send.
     fn predecessor(&self, newcomer: &Member) -> Option<NodeNumber> {
-        let proven = self.proven_members();
-        let is_fourth = proven.len() == COPIES_MIN && self.members.len() == COPIES_MIN + 1;
+        let full = self.full_members();
+        let is_fourth = full.len() == COPIES_MIN && self.members.len() == COPIES_MIN + 1;
         let each_has_all = self
             .buckets
             .values()
@@ -115,7 +115,7 @@ impl Topology {
                 && member.capacity <= newcomer.capacity
                 && member.location.data_centre() == newcomer.location.data_centre()
         };
-        Some(proven.into_iter().find(is_alike)?.number)
+        Some(full.into_iter().find(is_alike)?.number)
     }
 
     /// Corrects the target of a new epoch if newcomers have to stand aside, or no longer have to.
@@ -123,7 +123,8 @@ impl Topology {
     pub fn with_newcomers_placed(self) -> Self {
         let placed = self.placed_members();
         let is_misplaced = |member: &Member| {
-            member.on_probation && placed.contains(&member) != self.goal().lists_node(member.number)
+            member.on_probation
+                && placed.contains(&member) != self.target().lists_node(member.number)
         };
         if !self.members.values().any(is_misplaced) {
             return self;
@@ -186,9 +187,9 @@ impl NextEpoch {
             .cloned()
         else {
             if next
-                .proven_members()
+                .full_members()
                 .iter()
-                .any(|member| !next.goal().lists_node(member.number))
+                .any(|member| !next.target().lists_node(member.number))
             {
                 next.replan();
             }
@@ -196,10 +197,10 @@ impl NextEpoch {
         };
         if !turnover.promoted.is_empty() {
             // The target so far takes places from members that answer.
-            let mut others = next.proven_members();
+            let mut others = next.full_members();
             others.retain(|member| member.number != removed.number);
             let target = place(&next.placement, &others, next.partitions);
-            next.aim(&target);
+            next.set_target(&target);
         }
         next.with_removal(&removed.id)
     }

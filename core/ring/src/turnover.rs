@@ -57,7 +57,7 @@ impl<'a> TurnoverPlanner<'a> {
         if !self.stays(newcomer) {
             return None;
         }
-        let proven = self.topology.proven_members();
+        let proven = self.topology.full_members();
         let silent: Vec<_> = proven
             .iter()
             .filter(|member| self.is_silent(member))
@@ -83,7 +83,7 @@ impl<'a> TurnoverPlanner<'a> {
             .map(|bucket| bucket.n.total())
             .fold(COPIES_MIN, usize::max);
         let places = self.staying_proven();
-        let mut silent = self.topology.proven_members();
+        let mut silent = self.topology.full_members();
         silent.retain(|member| self.is_silent(member));
         let mut newcomers = self.newcomers();
         // A silent member still counts. A newcomer beside it would take copies away from the members that answer.
@@ -168,10 +168,10 @@ impl<'a> TurnoverPlanner<'a> {
                 .is_some_and(|report| !report.closing)
     }
 
-    /// Counts the proven members that answer and stay.
+    /// Counts the full members that answer and stay.
     fn staying_proven(&self) -> usize {
         self.topology
-            .proven_members()
+            .full_members()
             .iter()
             .filter(|member| self.stays(member.number))
             .count()

@@ -25,7 +25,7 @@ struct State {
     closing: Option<NodeNumber>,
     /// The members that may die at any time.
     untried: BTreeSet<NodeNumber>,
-    /// How many proven members may still close or die.
+    /// How many full members may still close or die.
     failures: u32,
 }
 

@@ -404,7 +404,7 @@ impl Deployment {
         }
     }
 
-    /// Waits until all running replicas are ready, and are proven members of the same topology.
+    /// Waits until all running replicas are ready, and are full members of the same topology.
     ///
     /// # Panics
     /// If that takes more than five simulated minutes.
@@ -421,7 +421,7 @@ impl Deployment {
                     .topology()
                     .filter(|topology| !topology.is_moving());
                 topology.is_some_and(|now| {
-                    [now.members.len(), now.proven_members().len()] == [running.len(); 2]
+                    [now.members.len(), now.full_members().len()] == [running.len(); 2]
                 })
             };
             if running.iter().all(is_settled) {

@@ -194,7 +194,7 @@ impl Arrival {
         self.check_copies(me, &topology, &reports)?;
         check_members(me, &topology, &reports)?;
         let awaits_probation =
-            topology.proven_members().len() < topology.staying_members().len().min(COPIES_MIN);
+            topology.full_members().len() < topology.staying_members().len().min(COPIES_MIN);
         // A single member would stop with a second owner that crashes. So that one's application runs first.
         let awaits_third =
             topology.lacks_third_member() && !self.life.look(Life::has_outwaited_probation);
@@ -211,7 +211,7 @@ impl Arrival {
 
     fn check_copies(&self, me: NodeNumber, topology: &Topology, reports: &Reports) -> Result<()> {
         let missed = self.topology.missed();
-        for member in topology.proven_members() {
+        for member in topology.full_members() {
             if missed.contains_key(&member.number) || !reports.contains_key(&member.number) {
                 return Err(unready(format!(
                     "{} (n{}) does not answer, and has not been replaced yet: see \"ringkeep status\"",

@@ -94,7 +94,7 @@ pub(super) fn absence_notes(
             topology.partitions
         )),
     };
-    let proven = topology.proven_members();
+    let proven = topology.full_members();
     let live = proven
         .iter()
         .filter(|member| up.contains_key(&member.number))

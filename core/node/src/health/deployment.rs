@@ -14,7 +14,7 @@ pub(super) fn shortage_note(
     settings: &Settings,
 ) -> Option<String> {
     let live = topology
-        .proven_members()
+        .full_members()
         .iter()
         .filter(|member| reachable.contains(&member.number))
         .count();
