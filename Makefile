@@ -7,12 +7,13 @@ HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 TARGET ?= $(HOST)
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 
-.PHONY: help demo test test-all lint docs build install dist dist-sources bench counts soak fmt clean
+.PHONY: help demo test test-all verify lint docs build install dist dist-sources bench counts soak fmt clean
 
 help:
 	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, replace each, delete all'
 	@echo 'make test             test all languages; scripts/test NAME runs one suite'
 	@echo 'make test-all         also the browser, object storage, the suites of other projects, the packages and further seeds'
+	@echo 'make verify           prove this state of the code, in parts of at most an hour; continues where it stopped'
 	@echo 'make lint             check formatting, lints and licences'
 	@echo 'make docs             build the website with all documents'
 	@echo 'make build            build the packages of all languages for tests'
@@ -34,6 +35,9 @@ test:
 
 test-all:
 	@scripts/test --all
+
+verify:
+	@scripts/verify
 
 lint:
 	@scripts/lint

@@ -61,3 +61,4 @@ nav:
       - Promises and their tests: docs/internals/PROMISES.md
       - Edge cases: docs/internals/EDGE_CASES.md
       - How large can a ring be?: docs/internals/RING_SIZE.md
+      - Verified parts: docs/internals/VERIFIED.md

@@ -32,12 +32,11 @@ DURATIONS = [
 class Suite:
     """A suite that runs in a process group of its own, and writes its output to a log."""
 
-    def __init__(self, name: str, logs: Path) -> None:
+    def __init__(self, name: str, logs: Path, command: list[str]) -> None:
         self.name = name
         self.log = logs / f"{name}.log"
         self.began = time.monotonic()
         with self.log.open("w") as log:
-            command = ["scripts/test", "--only", name]
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
 
     def seconds(self) -> float:
@@ -107,7 +106,8 @@ def run(names: list[str], logs: Path, at_once: int, limit_s: float) -> list[Suit
     try:
         while waiting or running:
             while waiting and len(running) < at_once:
-                running.append(Suite(waiting.pop(0), logs))
+                name = waiting.pop(0)
+                running.append(Suite(name, logs, ["scripts/test", "--only", name]))
             if time.monotonic() - reported > PROGRESS_INTERVAL_S:
                 reported = time.monotonic()
                 progress = ", ".join(suite.progress() for suite in running)

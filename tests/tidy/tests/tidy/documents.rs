@@ -175,3 +175,36 @@ fn python_and_node_list_every_kind_of_event() {
         assert!(missing.is_empty(), "{path} does not list {missing:?}");
     }
 }
+
+/// Benchmarks and known issues are records, which nobody has to read to the end.
+#[test]
+fn the_pages_for_users_have_at_most_30_000_words() {
+    let others = [
+        "ARCHITECTURE.md",
+        "BENCHMARKS.md",
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "KNOWN_ISSUES.md",
+        "behaviour",
+        "decisions",
+        "internals",
+    ];
+    let mut pages = documents();
+    pages.retain(|page| {
+        !page
+            .iter()
+            .rev()
+            .take(2)
+            .any(|name| others.iter().any(|other| name == *other))
+    });
+    pages.extend(["python/README.md", "node/README.md"].map(|page| top().join(page)));
+    let mut words = 0;
+    for page in pages {
+        let text = std::fs::read_to_string(page).expect("a document can be read");
+        words += text
+            .split_whitespace()
+            .filter(|word| word.contains(char::is_alphanumeric))
+            .count();
+    }
+    assert!(words <= 30_000, "{words} words");
+}
