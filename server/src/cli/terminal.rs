@@ -61,7 +61,6 @@ impl Screen {
 /// Text style, as an ANSI code.
 #[derive(Clone, Copy)]
 pub(super) enum Look {
-    Plain = 0,
     Good = 32,
     Warning = 33,
     Bad = 31,
@@ -102,11 +101,6 @@ pub(super) async fn key_before(env: &Env, moment: Deadline) -> Option<char> {
         pressed = key(env) => Some(pressed),
         () = env.sleep(moment.remaining()) => None,
     }
-}
-
-/// Waits for `q` or Ctrl-C, which end a view.
-pub(super) async fn told_to_end(env: &Env) {
-    while !matches!(key(env).await, 'q' | '\x03') {}
 }
 
 /// Waits for a key. Cancelling the wait loses no keystroke.

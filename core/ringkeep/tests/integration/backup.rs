@@ -359,8 +359,9 @@ async fn siblings_that_exceed_a_frame_together_are_read_and_backed_up() {
         partitions: 4,
         ..crate::eventual()
     };
-    let limits = &mut settings.limits;
-    (limits.frame_bytes, limits.record_bytes, limits.value_bytes) = (1 << 20, 1 << 19, 480 << 10);
+    settings.tuning.frame_bytes = 1 << 20;
+    settings.tuning.record_bytes = 1 << 19;
+    settings.limits.value_bytes = 480 << 10;
     let options = ClusterOptions {
         size: 3,
         n: 3,

@@ -129,8 +129,9 @@ async fn a_request_above_a_limit_of_the_node_fails_with_this_limit() {
         size: 1,
         ..crate::strong_cluster()
     };
-    let limits = &mut options.settings.limits;
-    (limits.frame_bytes, limits.record_bytes, limits.value_bytes) = (1 << 20, 1 << 19, 1 << 18);
+    options.settings.tuning.frame_bytes = 1 << 20;
+    options.settings.tuning.record_bytes = 1 << 19;
+    options.settings.limits.value_bytes = 1 << 18;
     let cluster = Cluster::start(options).await.unwrap();
     let node = cluster.node(0).unwrap();
     let connection = dial(&node, Role::Client).await;

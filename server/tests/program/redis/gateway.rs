@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use ringkeep::{Env, Node, Settings};
 use ringkeep_gateway::{Gateway, GatewaySettings};
-use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use ringkeep_testing::{Cluster, ClusterOptions};
 use ringkeep_wire::{Token, hash};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use ringkeep::{Env, Kind, Node, Settings};
+use ringkeep::{Env, Node, Settings};
 use ringkeep_base::env::poll_once;
 use ringkeep_base::quota::Charge;
 use ringkeep_commands::{Call, Expiry};

@@ -4,7 +4,6 @@ use ringkeep::Node;
 use ringkeep_gateway::{Gateway, GatewaySettings};
 use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_wire::{Token, hash};
-use tokio::io::AsyncWriteExt;
 
 use super::gateway::{Talk, alone, served, sharded};
 use super::limits::crowded;
