@@ -368,14 +368,19 @@ mod tests {
         let id = before.bucket_named("other").unwrap().id;
         let dropped = before.next().without_bucket(id).unwrap();
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
-        let regained = after.regained_shards(&dropped, NodeNumber(2));
+        let regained = after.since(&dropped).regained_shards(NodeNumber(2));
         let shard = *regained.first().unwrap();
-        assert!(after.may_have_lost(&dropped, shard));
-        assert!(!after.may_have_lost(&before, shard));
+        assert!(after.since(&dropped).may_have_lost(shard));
+        assert!(!after.since(&before).may_have_lost(shard));
         let mut ordered = after.clone();
         ordered.note_operator();
-        assert!(ordered.may_have_lost(&before, shard));
-        assert!(after.regained_shards(&before, NodeNumber(2)).is_empty());
+        assert!(ordered.since(&before).may_have_lost(shard));
+        assert!(
+            after
+                .since(&before)
+                .regained_shards(NodeNumber(2))
+                .is_empty()
+        );
     }
 
     #[test]

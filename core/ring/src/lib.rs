@@ -14,6 +14,7 @@ pub mod location;
 pub mod members;
 pub mod moves;
 mod next_epoch;
+mod outage;
 mod owners;
 pub mod placement;
 mod planner;
@@ -22,6 +23,7 @@ mod probation;
 mod recovery;
 pub mod shard;
 pub mod topology;
+mod transition;
 pub mod turnover;
 #[cfg(test)]
 mod vectors;
@@ -39,9 +41,11 @@ pub use level::{
 pub use location::Location;
 pub use moves::{Departure, MoveStep, Stage};
 pub use next_epoch::NextEpoch;
+pub use outage::{Cover, Loss, Outage};
 pub use owners::{HolderSet, ReplicaSet};
 pub use placement::Placement;
 pub use planner::{DEAD_AFTER, MovePlanner};
 pub use probation::COPIES_MIN;
-pub use recovery::{Cover, Loss, Recovery};
+pub use recovery::Recovery;
 pub use topology::{Member, Topology};
+pub use transition::Transition;

@@ -3,47 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::moves::{Report, Reports};
 use super::next_epoch::NextEpoch;
 use super::preference::Nodes;
 use super::shard::ShardId;
-use super::{BucketSettings, Kind, Topology, copies_needed, majority, voters};
+use super::{Kind, Topology, majority, voters};
 use ringkeep_base::ids::Time;
 use ringkeep_base::{BucketId, Epoch, Error, ErrorKind, NodeNumber, PartitionId, Result, planted};
 
 /// For how long a topology remembers that a shard was loaded. No request is repeated for so long.
 const REMEMBERED_MS: u64 = 3_600_000;
-
-/// The worst state among some shards after the loss of members.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub enum Cover {
-    /// The remaining owners have every acknowledged write.
-    #[default]
-    Majority,
-    /// An owner remains, but it may lack writes.
-    Survivor,
-    /// No owner remains that has kept its data.
-    Nobody,
-}
-
-/// The consequences of the loss of some members.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
-pub struct Loss {
-    /// Whether the voters lack a majority.
-    pub lacks_voters: bool,
-    /// The state of the strong shards.
-    pub strong: Cover,
-    /// The state of the eventual shards.
-    pub eventual: Cover,
-}
-
-impl Loss {
-    /// Whether the cluster can remove the members without a recovery.
-    #[must_use]
-    pub fn is_none(&self) -> bool {
-        *self == Self::default()
-    }
-}
 
 /// The removal of dead members by force, or a waiver after it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -73,7 +41,7 @@ impl Recovery {
     /// `QuorumUnavailable` if the owners have changed since, for example by another removal.
     pub fn check_fits(&self, topology: &Topology) -> Result<()> {
         planted!(OvertakenRemovalsApply => return Ok(()));
-        let lost = topology.lost_shards(&self.dead);
+        let lost = topology.without(&self.dead).lost_shards();
         let is_examined = |(shard, owners)| self.lost.get(shard) == Some(owners);
         let is_needed = |shard: &ShardId| {
             let mut owners = topology.present_owners(*shard).unwrap_or_default();
@@ -89,155 +57,6 @@ impl Recovery {
 }
 
 impl Topology {
-    /// The shards whose writes may have been only on these members, each with its remaining owners. Caches are not
-    /// among them: they start again empty.
-    #[must_use]
-    pub fn lost_shards(&self, dead: &BTreeSet<NodeNumber>) -> BTreeMap<ShardId, Nodes> {
-        self.lost_shards_by(dead, &Reports::new())
-    }
-
-    /// Like `lost_shards`, but an owner is no copy if it reports that it may lack data.
-    #[must_use]
-    pub fn lost_shards_by(
-        &self,
-        dead: &BTreeSet<NodeNumber>,
-        reports: &Reports,
-    ) -> BTreeMap<ShardId, Nodes> {
-        planted!(CachesNeedRecovery => return self.without_majority(dead, reports, |_| true));
-        self.without_majority(dead, reports, |bucket| bucket.max_bytes.is_none())
-    }
-
-    /// Like `lost_shards_by`, for the caches.
-    #[must_use]
-    pub fn lost_cache_shards(
-        &self,
-        dead: &BTreeSet<NodeNumber>,
-        reports: &Reports,
-    ) -> BTreeMap<ShardId, Nodes> {
-        self.without_majority(dead, reports, |bucket| bucket.max_bytes.is_some())
-    }
-
-    fn without_majority(
-        &self,
-        dead: &BTreeSet<NodeNumber>,
-        reports: &Reports,
-        is_meant: fn(&BucketSettings) -> bool,
-    ) -> BTreeMap<ShardId, Nodes> {
-        let mut lost = BTreeMap::new();
-        for bucket in self.buckets.values().filter(|bucket| is_meant(bucket)) {
-            for partition in self.partitions_with(bucket.id, b"") {
-                let mut owners = self.replica_set(partition, bucket).present();
-
-                let needed = copies_needed(owners.len());
-                let is_affected = owners.iter().any(|owner| dead.contains(owner));
-                owners.retain(|owner| !dead.contains(owner) && !self.is_removed(*owner));
-                let lacks = |report: &Report| report.lacks(partition, bucket.kind);
-                let copies = owners
-                    .iter()
-                    .filter(|owner| !reports.get(owner).is_some_and(lacks));
-                if is_affected && copies.count() < needed {
-                    let bucket = bucket.id;
-                    lost.insert(ShardId { partition, bucket }, owners);
-                }
-            }
-        }
-        lost
-    }
-
-    /// The shards of a topology that this era has given up, whose data a member would drop. It owned them, and their owners
-    /// differ here. Or their bucket is gone, of which it may also have copies as a fallback. Or they have forked.
-    #[must_use]
-    pub fn undone_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
-        if !self.gave_up(before) {
-            return BTreeSet::new();
-        }
-        let mut shards = before.shards_of(member);
-        shards.retain(|shard| self.owners_of(*shard) != before.owners_of(*shard));
-        shards.extend(self.forked_shards(before, member));
-        for &bucket in before.buckets.keys() {
-            if !self.buckets.contains_key(&bucket) {
-                let partitions = before.partitions_with(bucket, b"");
-                shards.extend(partitions.map(|partition| ShardId { partition, bucket }));
-            }
-        }
-        shards
-    }
-
-    /// A member's strong shards that have gone on after a loss which this era undoes. Its replicas have later terms
-    /// than those of the owners that it took for dead, but may have fewer writes. Caches are emptied anyway.
-    #[must_use]
-    pub fn forked_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
-        planted!(ForkedReplicasCount => return BTreeSet::new());
-        if !self.gave_up(before) {
-            return BTreeSet::new();
-        }
-        let is_forked = |shard: &ShardId| {
-            let loss = before.losses.get(shard);
-            let is_undone =
-                loss.is_some_and(|loss| self.has_undone(*loss)) || loss > self.losses.get(shard);
-            let bucket = self.buckets.get(&shard.bucket);
-            is_undone && bucket.is_some_and(|bucket| bucket.max_bytes.is_none())
-        };
-        let mut shards = self.shards_of(member);
-        shards.retain(is_forked);
-        shards
-    }
-
-    /// The shards of which this era makes a member a present owner again, by undoing a topology in which it is none. It
-    /// may have dropped them. One that is loaded or emptied needs no old copy.
-    #[must_use]
-    pub fn regained_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
-        planted!(RegainedShardsCount => return BTreeSet::new());
-        if !self.gave_up(before) {
-            return BTreeSet::new();
-        }
-        let is_regained = |shard: ShardId| {
-            let owns = |topology: &Self| {
-                topology
-                    .present_owners(shard)
-                    .map(|owners| owners.contains(&member))
-            };
-            let is_gone = owns(before) == Some(false) || before.has_dropped(shard.bucket);
-            owns(self) == Some(true) && is_gone && !self.is_loading(shard)
-        };
-        let mut shards = self.shards_of(member);
-        shards.retain(|shard| is_regained(*shard));
-        shards
-    }
-
-    /// The shards that a member has under an earlier topology, and that have only other owners here.
-    #[must_use]
-    pub fn moved_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
-        let mut shards = before.shards_of(member);
-        shards.retain(|shard| {
-            self.owners_of(*shard)
-                .is_some_and(|owners| !owners.contains(&member))
-        });
-        shards
-    }
-
-    /// A member's shards that have lost their owners since an earlier topology, and of which it may have more than they
-    /// have now. Their next owners may have begun empty, and it may be one of them.
-    #[must_use]
-    pub fn lost_meanwhile(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
-        if self.forced <= before.epoch {
-            return BTreeSet::new();
-        }
-        // A recovery asks only the present owners that answer. In further epochs, a shard may have moved.
-        let was_unheard = self.unheard.get(&member) > before.unheard.get(&member);
-        let has_missed_epochs = self.forced.number > before.epoch.number + 1;
-        let mut shards = before.shards_of(member);
-        shards.retain(|shard| {
-            let is_loaded = self.loaded.get(shard) > before.loaded.get(shard);
-            let is_lost = is_loaded || self.lost.contains(&shard.partition);
-            let is_next_owner = before
-                .present_owners(*shard)
-                .is_some_and(|owners| !owners.contains(&member));
-            is_lost && (was_unheard || has_missed_epochs || is_next_owner)
-        });
-        shards
-    }
-
     /// The shards that a member owns, or is about to.
     #[must_use]
     pub fn shards_of(&self, member: NodeNumber) -> BTreeSet<ShardId> {
@@ -253,60 +72,11 @@ impl Topology {
         shards
     }
 
-    /// `None` if the bucket is gone.
-    fn owners_of(&self, shard: ShardId) -> Option<BTreeSet<NodeNumber>> {
-        let bucket = self.buckets.get(&shard.bucket)?;
-        Some(BTreeSet::from_iter(self.owners(shard.partition, bucket)))
-    }
-
-    /// Whether a shard may lack writes that it has acknowledged under an earlier topology.
-    #[must_use]
-    pub fn may_have_lost(&self, before: &Self, shard: ShardId) -> bool {
-        self.cluster != before.cluster
-            || self.gave_up(before)
-            || self.operator_era > before.epoch.era
-            || self.losses.get(&shard) > Some(&before.epoch)
-    }
-
     /// Whether the voters lack a majority without these members.
     #[must_use]
     pub fn lacks_voters(&self, missing: &BTreeSet<NodeNumber>) -> bool {
         let voters = self.voters.iter().filter(|voter| !missing.contains(voter));
         voters.count() < majority(self.voters.len())
-    }
-
-    /// The consequences if these members never answer again.
-    #[must_use]
-    pub fn loss(&self, missing: &BTreeSet<NodeNumber>) -> Loss {
-        self.loss_by(missing, &Reports::new())
-    }
-
-    /// Like `loss`, but an owner is no survivor if it reports that it may lack data.
-    #[must_use]
-    pub fn loss_by(&self, missing: &BTreeSet<NodeNumber>, reports: &Reports) -> Loss {
-        let mut loss = Loss {
-            lacks_voters: self.lacks_voters(missing),
-            ..Loss::default()
-        };
-        for (shard, owners) in self.lost_shards_by(missing, reports) {
-            let Some(bucket) = self.buckets.get(&shard.bucket) else {
-                continue;
-            };
-            let lacks = |report: &Report| report.lacks(shard.partition, bucket.kind);
-            let cover = if owners
-                .iter()
-                .all(|owner| reports.get(owner).is_some_and(lacks))
-            {
-                Cover::Nobody
-            } else {
-                Cover::Survivor
-            };
-            match bucket.kind {
-                Kind::Strong => loss.strong = loss.strong.max(cover),
-                Kind::Eventual => loss.eventual = loss.eventual.max(cover),
-            }
-        }
-        loss
     }
 
     /// Whether an earlier removal may still need the archive for a shard. A load of any other one needs a new plan,
@@ -459,8 +229,8 @@ impl NextEpoch {
     /// or next owners may have replaced values.
     pub(super) fn note_dead(&mut self, dead: &BTreeSet<NodeNumber>) {
         if self.sealed {
-            let caches = self.lost_cache_shards(dead, &Reports::new());
-            for shard in self.lost_shards(dead).keys().chain(caches.keys()) {
+            let caches = self.without(dead).lost_cache_shards();
+            for shard in self.without(dead).lost_shards().keys().chain(caches.keys()) {
                 self.note_loss(*shard);
             }
             self.emptying.extend(caches.into_keys());

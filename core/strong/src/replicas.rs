@@ -132,7 +132,7 @@ impl LocalReplicas {
     /// Forked replicas were set aside, and start empty. An archive must not follow owners that are all empty, so with one
     /// this needs an owner that was taken for dead. If that does not return, the shard is loaded.
     pub(crate) fn doubt_regained(&self, current: &Topology, next: &Topology) -> Result<()> {
-        for id in next.forked_shards(current, self.deps.number) {
+        for id in next.since(current).forked_shards(self.deps.number) {
             let owners = next.present_owners(id).unwrap_or_default();
             if !self.is_archived(id) || owners.iter().any(|owner| current.is_gone(*owner)) {
                 *self.regaining.lock() = next.epoch;
@@ -142,7 +142,7 @@ impl LocalReplicas {
                 )?;
             }
         }
-        for id in next.regained_shards(current, self.deps.number) {
+        for id in next.since(current).regained_shards(self.deps.number) {
             let bucket = &next.buckets[&id.bucket];
             if bucket.kind == Kind::Strong && bucket.max_bytes.is_none() {
                 *self.regaining.lock() = next.epoch;

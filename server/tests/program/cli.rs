@@ -1,7 +1,6 @@
 //! Tests the program `ringkeep` against real nodes: the output, exit codes and error messages of every
 //! command.
 
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 

@@ -72,8 +72,12 @@ pub(super) fn absence_notes(
         .all(|member| topology.is_on_probation(number(member)));
     let missing = BTreeSet::from_iter(absent.iter().map(|member| number(member)));
     let lacks_only_caches = absent.iter().all(is_ephemeral)
-        && topology.loss_by(&missing, &up).is_none()
-        && !topology.lost_cache_shards(&missing, &up).is_empty();
+        && topology.without(&missing).given(&up).loss().is_none()
+        && !topology
+            .without(&missing)
+            .given(&up)
+            .lost_cache_shards()
+            .is_empty();
     let consequence = match topology.partitions - partitions_available {
         0 if has_voters || are_newcomers => None,
         0 => Some(format!(

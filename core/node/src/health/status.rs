@@ -241,7 +241,7 @@ impl Health {
         let notes = self
             .absence_notes(&topology, &members, available)
             .join(". ");
-        if available < topology.partitions && !topology.loss(&silent).is_none() {
+        if available < topology.partitions && !topology.without(&silent).loss().is_none() {
             notice::error(&format!("the majority is lost: {notes}"));
         } else {
             notice::warn(&format!(

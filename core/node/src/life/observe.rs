@@ -96,7 +96,7 @@ impl NodeCore {
             let member = topology.members.get(node);
             member.is_some_and(|member| !roster.has_closed(&member.id))
         });
-        let was_cut_off = topology.loss(&missed).eventual != Cover::Majority;
+        let was_cut_off = topology.without(&missed).loss().eventual != Cover::Majority;
         let has_some = self.serving().ok()?.eventual.may_have_sole_copies();
         (was_cut_off && has_some).then(|| Unsaved {
             strong_since_ms: None,

@@ -206,7 +206,7 @@ impl NodeCore {
         }
         let missed = self.topology.missed_members(&topology);
         Ok(Kind::JoinReply(control::JoinReply {
-            lacks_majority: !topology.lost_shards(&missed).is_empty(),
+            lacks_majority: !topology.without(&missed).lost_shards().is_empty(),
             topology,
             peers: self.topology.known_peers(),
         }))

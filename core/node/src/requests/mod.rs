@@ -2,6 +2,7 @@
 //!
 //! - `service` receives them and sends the responses.
 //! - `coordinating` and `strong` handle requests for any key: they find its owners, or its leader.
+//! - `scans` merges the keys of all leaders.
 //! - `control` passes messages about the cluster to the other parts, and admits joining nodes.
 //! - `feeds` serves watchers, subscribers and publishers.
 //! - `inquiry` answers questions about the replicas of a key, and about events.
@@ -12,6 +13,7 @@ mod control;
 mod coordinating;
 mod feeds;
 mod inquiry;
+mod scans;
 mod service;
 mod strong;
 

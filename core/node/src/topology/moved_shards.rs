@@ -39,13 +39,13 @@ impl NodeTopology {
         let Some(before) = self.current() else {
             return Ok(());
         };
-        let mut shards = self.select_shards(next, Topology::moved_shards);
+        let mut shards = self.select_shards(next, |step, me| step.moved_shards(me));
         if !shards.is_empty() {
             let doubtful = self.doubtful_members(&before, next);
             self.retain_unanswered(&mut shards, next, doubtful, peers)
                 .await;
         }
-        shards.extend(self.select_shards(next, Topology::lost_meanwhile));
+        shards.extend(self.select_shards(next, |step, me| step.lost_meanwhile(me)));
         // The intact records of a damaged replica may be the only copies, and another owner's are about to replace them.
         let waived = next.waived.difference(&before.waived).copied();
         shards.extend(
@@ -84,7 +84,7 @@ impl NodeTopology {
         let ask = |node: &NodeNumber| self.await_answer(*node, next, &addresses, deadline);
         let mut answers = FuturesUnordered::from_iter(doubtful.iter().map(ask));
         loop {
-            let lost = next.lost_shards(&doubtful);
+            let lost = next.without(&doubtful).lost_shards();
             shards.retain(|shard| lost.contains_key(shard));
             if shards.is_empty() {
                 return;

@@ -232,14 +232,14 @@ impl NodeTopology {
             return true;
         }
         // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
-        self.standing.life.config.has_archive && !next.regained_shards(before, me).is_empty()
+        self.standing.life.config.has_archive && !next.since(before).regained_shards(me).is_empty()
     }
 
     /// Notes the partitions that this node gets back without their data, in the batch that stores the next topology. No
     /// archive has them, so it serves what is left. Caches have been emptied instead. It also notes the partitions whose
     /// report a new era has undone: all of them, if that was the report of an unfinished restore.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
-        let mut shards = self.select_shards(next, Topology::regained_shards);
+        let mut shards = self.select_shards(next, |step, me| step.regained_shards(me));
         shards.retain(|shard| {
             let bucket = next.buckets.get(&shard.bucket);
             bucket.is_some_and(|bucket| bucket.max_bytes.is_none())
@@ -277,7 +277,7 @@ impl NodeTopology {
     /// # Errors
     /// Those of `SetAside`. This node must not take the topology then, because its engines would drop those shards.
     pub(super) async fn save_undone_shards(&self, next: &Topology) -> Result<()> {
-        let shards = self.select_shards(next, Topology::undone_shards);
+        let shards = self.select_shards(next, |step, me| step.undone_shards(me));
         if shards.is_empty() {
             return Ok(());
         }
@@ -291,13 +291,13 @@ impl NodeTopology {
     pub(super) fn select_shards(
         &self,
         next: &Topology,
-        select: fn(&Topology, &Topology, NodeNumber) -> BTreeSet<ShardId>,
+        select: fn(ringkeep_ring::Transition<'_>, NodeNumber) -> BTreeSet<ShardId>,
     ) -> BTreeSet<ShardId> {
         let Some(before) = self.current() else {
             return BTreeSet::new();
         };
         let me = before.member_with_id(&self.id);
-        me.map(|me| select(next, &before, me.number))
+        me.map(|me| select(next.since(&before), me.number))
             .unwrap_or_default()
     }
 
@@ -317,7 +317,7 @@ impl NodeTopology {
         let mut last = self.standing.loss.lock();
         let arguments = (topology.epoch, missed, lacking);
         if last.0 != arguments {
-            let loss = topology.loss_by(&arguments.1, &arguments.2);
+            let loss = topology.without(&arguments.1).given(&arguments.2).loss();
             *last = (arguments, loss);
         }
         last.1

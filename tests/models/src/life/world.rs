@@ -352,7 +352,9 @@ impl World {
         let peers = self.peers(machine);
         let numbered = (1..).map(NodeNumber).zip(cluster.members.values());
         let missing = numbered.filter(|(_, other)| !peers.contains(other));
-        RINGS[cluster.members.len() - 1].loss(&missing.map(|(number, _)| number).collect())
+        RINGS[cluster.members.len() - 1]
+            .without(&missing.map(|(number, _)| number).collect())
+            .loss()
     }
 
     pub(super) fn has_majority(&self, machine: usize) -> bool {

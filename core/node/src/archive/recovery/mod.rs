@@ -364,7 +364,12 @@ impl Plan {
         TopologyChange::Remove(id.to_owned()).check_new(&topology)?;
         topology.next().with_removal(id)?;
         let mut dead = BTreeSet::from_iter(topology.member_with_id(id).map(|member| member.number));
-        if topology.lost_shards_by(&dead, &reports).is_empty() {
+        if topology
+            .without(&dead)
+            .given(&reports)
+            .lost_shards()
+            .is_empty()
+        {
             return Self::new(core, topology, &reports, None, dead).await;
         }
         let head = own_head(core).await?;
@@ -399,13 +404,20 @@ impl Plan {
         head: Option<Arc<Head>>,
         dead: BTreeSet<NodeNumber>,
     ) -> Result<Self> {
-        let lost = topology.lost_shards_by(&dead, reports);
+        let lost = topology.without(&dead).given(reports).lost_shards();
         let absent = &core.topology.missed_members(&topology) - &dead;
         let mut at_risk = BTreeMap::new();
         if !dead.is_empty() {
-            at_risk = topology.lost_shards_by(&(&dead | &absent), reports);
+            at_risk = topology
+                .without(&(&dead | &absent))
+                .given(reports)
+                .lost_shards();
         }
-        let caches = topology.lost_cache_shards(&dead, reports).len();
+        let caches = topology
+            .without(&dead)
+            .given(reports)
+            .lost_cache_shards()
+            .len();
         let has_lacking_owner = lost.iter().any(|(shard, owners)| {
             let kind = topology.buckets[&shard.bucket].kind;
             let mut answers = owners.iter().filter_map(|owner| reports.get(owner));

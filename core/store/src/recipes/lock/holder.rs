@@ -383,7 +383,7 @@ impl Holder {
             return false;
         };
         match topology {
-            Some(now) if !now.may_have_lost(before, *shard) => {
+            Some(now) if !now.since(before).may_have_lost(*shard) => {
                 // The lock moves with its shard.
                 *before = now;
                 false
