@@ -2,6 +2,7 @@
 // Storage adapter for Keyv, a cache interface that many Node.js libraries support.
 
 const { EventEmitter } = require('node:events')
+const { isBuild } = require('./lib/next.js')
 
 const MAX_BYTES = 256 * 1024 * 1024
 
@@ -9,6 +10,7 @@ class KeyvStore extends EventEmitter {
   #store
   #bucket
   #opening
+  #isBuild = isBuild(process.env)
   // Keyv provides its iterator only for dialects that it knows.
   opts = { dialect: 'redis' }
   namespace
@@ -22,6 +24,8 @@ class KeyvStore extends EventEmitter {
   }
 
   #open() {
+    // Next.js must see a read of each page that it builds.
+    if (this.#isBuild) return this.#createUnlessPresent()
     return (this.#opening ??= this.#createUnlessPresent())
   }
 

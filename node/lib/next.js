@@ -7,61 +7,118 @@ const path = require('node:path')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { inspect } = require('node:util')
 const { invalid } = require('./errors.js')
+const { iterablePromise } = require('./feed.js')
 
 const RETRY_PAUSE = 1000
+const IO_TIME = 10
 const LASTING = ['RINGKEEP_INVALID_ARGUMENT', 'RINGKEEP_CLOSED', 'RINGKEEP_CANCELED']
 /** A module may call these while the build loads it, because they return no data. */
-const WITHOUT_DATA = ['put', 'putMany', 'push', 'publish', 'mirror', 'work', 'jobs']
+const WITHOUT_DATA = ['put', 'putMany', 'push', 'publish', 'jobs']
+const UNCHANGED = ['constructor', 'queue', 'subscribe', 'events', 'work', 'createBucket']
 const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
 
-/** Whether `next build` runs. Its store must neither join the cluster, nor leave a directory in the image. */
-function isBuild({ NEXT_PHASE, RINGKEEP_CONNECT }) {
-  return NEXT_PHASE === 'phase-production-build' && !RINGKEEP_CONNECT
+const isBuild = ({ NEXT_PHASE }) => NEXT_PHASE === 'phase-production-build'
+
+/** The store of a build must neither join the cluster, nor leave a directory in the image. */
+const needsEmptyStore = (variables) => isBuild(variables) && !variables.RINGKEEP_CONNECT
+
+/** The exports of a module that Next.js has loaded. */
+const loaded = (name) => require.cache[Object.keys(require.cache).find((file) => file.endsWith(name))]?.exports
+
+/** The error is also printed, because a page that catches it would keep its fallback for good. */
+function refusal(name) {
+  const remedy = 'Await connection() of next/server before it, or give the build RINGKEEP_CONNECT'
+  const error = invalid(`${name} would use the empty store of next build. ${remedy}`)
+  console.error(`ringkeep: ${error.message}`)
+  return error
 }
 
-function emptyStore(name) {
-  return invalid(`${name} would use the empty store of next build. Call it within a request, or give the build RINGKEEP_CONNECT`)
-}
-
-/** Tells Next.js that the present page or route needs a request. That throws or never ends, unless it is static anyway. */
-function awaitRequest(name) {
+/**
+ * Tells Next.js that the present page or route needs a request. That throws or never ends, unless it is static anyway.
+ * Returns whether the call comes from such a page, and not from a module that loads.
+ */
+async function awaitRequest() {
   try {
-    return createRequire(path.resolve('package.json'))('next/server').connection()
+    await createRequire(process.argv[1])('next/server').connection()
   } catch (error) {
-    // The other errors are signals for Next.js itself.
-    if (error.digest !== undefined || !(error instanceof Error) || error.$$typeof) throw error
-    if (!error.message.includes('outside a request scope')) throw emptyStore(name)
+    const isSignal = !(error instanceof Error) || error.digest !== undefined || error.$$typeof !== undefined
+    if (isSignal) throw error
+    return !error.message.includes('outside a request scope')
   }
+  return true
 }
 
-/** Keeps the empty store of the build out of all pages. This changes classes, but only in a process of `next build`. */
-function preventPrerendering(Mirror, ...classes) {
-  for (const name of ['get', 'has', 'keys', 'size']) {
-    function refuse() {
-      awaitRequest('a mirror')?.catch(() => {})
-      throw emptyStore('a mirror')
-    }
-    Object.defineProperty(Mirror.prototype, name, name === 'size' ? { get: refuse } : { value: refuse })
+/** A mirror of the empty store. Its reads cannot wait for a request. */
+function refusingMirror() {
+  const refuse = () => {
+    throw refusal('a mirror')
   }
+  const reads = ['get', 'has', 'keys', 'values', 'entries', Symbol.iterator].map((name) => [name, refuse])
+  const others = { async sync() {}, close() {}, [Symbol.dispose]() {} }
+  return Object.defineProperties({ ...Object.fromEntries(reads), ...others }, { size: { get: refuse }, age: { get: refuse } })
+}
+
+/**
+ * Lets each call first wait for the promise of `gate`, if that returns one. This changes classes, but only in a process
+ * of Next.js.
+ */
+function intercept(classes, gate) {
   for (const { prototype } of classes) {
     for (const name of Object.getOwnPropertyNames(prototype)) {
       const method = prototype[name]
-      if (['constructor', 'queue', 'watch', 'subscribe'].includes(name)) continue
-      async function call(...args) {
-        await awaitRequest(name)
-        if (!WITHOUT_DATA.includes(name)) throw emptyStore(name)
-        return method.apply(this, args)
+      if (UNCHANGED.includes(name)) continue
+      prototype[name] = function (...args) {
+        const waiting = gate(name)
+        if (waiting === undefined) return method.apply(this, args)
+        const result = waiting.then(() => method.apply(this, args))
+        if (name === 'watch') return iterablePromise(result)
+        if (!['scan', 'dead', 'jobs'].includes(name)) return result
+        // The loop gets the error, and may begin later.
+        result.catch(() => {})
+        return iterate(result)
       }
-      async function* iterate(...args) {
-        yield* await call.apply(this, args)
-      }
-      prototype[name] = ['scan', 'dead', 'jobs'].includes(name) ? iterate : call
     }
+  }
+}
+
+async function* iterate(promise) {
+  yield* await promise
+}
+
+async function refuseUnlessDeferred(name) {
+  const isStatic = await awaitRequest()
+  if (isStatic || !WITHOUT_DATA.includes(name)) throw refusal(name)
+}
+
+let renderings
+
+/** With `cacheComponents`, the server caches all that a page computes without I/O. A local call would look like that. */
+function pauseIfPrerendering() {
+  renderings ??= loaded('work-unit-async-storage.external.js')?.workUnitAsyncStorage
+  return renderings?.getStore()?.type.startsWith('prerender') ? sleep(IO_TIME) : undefined
+}
+
+let isPrevented = false
+
+/** Leaves the pages that use the store to their requests. */
+function preventPrerendering(variables, Bucket, ...others) {
+  if (isPrevented) return
+  isPrevented = true
+  const classes = [Bucket, ...others]
+  if (needsEmptyStore(variables)) {
+    intercept(classes, refuseUnlessDeferred)
+    Bucket.prototype.mirror = async () => refusingMirror()
+  } else if (isBuild(variables)) {
+    intercept(classes, awaitRequest)
+  } else if (isServer()) {
+    intercept(classes, pauseIfPrerendering)
   }
 }
 
 /** The build is the last moment at which any of our code is sure to run before a deployment. */
 function warnWithoutInstrumentation() {
+  // With `next build DIRECTORY`, the application is elsewhere.
+  if (!fs.existsSync('.next')) return
   const files = ['.', 'src'].filter((folder) => fs.existsSync(folder)).flatMap((folder) => fs.readdirSync(folder))
   if (!files.some((file) => file.startsWith('instrumentation.'))) console.warn(`ringkeep: ephemeral replicas of this build would lose their data. ${REMEDY}`)
 }
@@ -70,8 +127,7 @@ const isServer = () => process.title.startsWith('next-server')
 
 /** Whether the server still waits for `register` in instrumentation.ts. Older versions only tell whether there is one. */
 function isRegistering() {
-  const loaded = (name) => Object.keys(require.cache).find((file) => file.endsWith(name))
-  const globals = require.cache[loaded('instrumentation-globals.external.js')]?.exports
+  const globals = loaded('instrumentation-globals.external.js')
   if (globals?.ensureInstrumentationRegistered) return inspect(globals.ensureInstrumentationRegistered()).includes('<pending>')
   return loaded(path.join('server', 'instrumentation.js')) !== undefined
 }
@@ -105,4 +161,4 @@ function delayExit(finish) {
   process.exit = (code) => void finish().then(() => exit(code))
 }
 
-module.exports = { checkEarlyStart, delayExit, isBuild, patiently, preventPrerendering, warnWithoutInstrumentation }
+module.exports = { checkEarlyStart, delayExit, isBuild, needsEmptyStore, patiently, preventPrerendering, warnWithoutInstrumentation }
