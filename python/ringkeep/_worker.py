@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextvars
 import inspect
 import logging
+import os
 import signal
 import sys
 import threading
@@ -196,14 +197,29 @@ class _Worker(Generic[T]):
 
 def call(function: Callable[[Any], object], argument: object, /) -> object:
     """Calls a handler in a thread. No signal arrives there, so each exception is a failure, even `SystemExit`."""
+    pid = os.getpid()
     try:
         result = function(argument)
+        _end_forked_child(pid, None)
         return result.result() if isinstance(result, Future) else result
     except BaseException as error:
+        _end_forked_child(pid, error)
         # A future of asyncio refuses `StopIteration`.
         if isinstance(error, Exception) and not isinstance(error, StopIteration):
             raise
         raise RuntimeError(f"the handler has raised {describe(error)}") from error
+
+
+def _end_forked_child(parent: int, error: BaseException | None) -> None:
+    """A child that a handler has forked ends with that handler. Otherwise it would go on as a worker."""
+    if os.getpid() == parent:
+        return
+    code = error.code if isinstance(error, SystemExit) else error
+    with suppress(Exception):
+        if not isinstance(code, int | None):
+            print(describe(code), file=sys.stderr, flush=True)
+        sys.stdout.flush()
+    os._exit(code if isinstance(code, int) else int(code is not None))
 
 
 class _EventLoop:

@@ -135,3 +135,17 @@ def test_the_worker_loop_of_a_child_outlasts_an_outage(run: Run, tmp_path: Path)
             os.wait()
     """
     assert "hello" in run(code, str(tmp_path), f"127.0.0.1:{free_port()}").stdout
+
+
+def test_the_forked_child_of_a_handler_ends_with_it(run: Run) -> None:
+    script = """
+        import os, sys, ringkeep
+        def handle(job):
+            if (child := os.fork()) == 0:
+                sys.exit(7)
+            print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+        with ringkeep.open() as db:
+            db.queue("mail").push("a")
+            db.queue("mail").work(handle, wait=0)
+        """
+    assert run(script).stdout == "7\n"

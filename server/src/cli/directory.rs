@@ -8,24 +8,40 @@ use std::time::Duration;
 use ringkeep::{Client, Env, Error, Settings};
 use ringkeep_base::latch::Latch;
 use ringkeep_node::attached::{Visitor, socket_in};
-use tokio::runtime::Runtime;
+use ringkeep_surface::log::{self, LogLevel};
+use tokio::runtime::Builder;
 
-use super::outcome::Outcome;
+use super::outcome::{Failure, Outcome};
+use super::output::complain;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs a command while the directory has a node.
 pub(super) fn with_node(directory: &Path, command: impl FnOnce() -> Outcome) -> Outcome {
-    let runtime = Runtime::new()?;
+    // The node names damaged keys only once.
+    log::forward(LogLevel::Error, |record| complain(&record.message))?;
+    let outcome = visit(directory, command);
+    log::stop_forwarding();
+    outcome
+}
+
+fn visit(directory: &Path, command: impl FnOnce() -> Outcome) -> Outcome {
+    let runtime = Builder::new_multi_thread()
+        .on_thread_start(log::capture_this_thread)
+        .enable_all()
+        .build()?;
     let env = Env::system(runtime.handle().clone())?;
-    let visitor = runtime.block_on(Visitor::enter(directory, env))?;
+    let visitor = log::captured(|| runtime.block_on(Visitor::enter(directory, env)))?;
     let end = Arc::new(Latch::default());
     let ended = Arc::clone(&end);
     let staying = runtime.spawn(async move { visitor.stay(&ended).await });
     let outcome = command();
     end.set();
     let closed = runtime.block_on(staying).map_err(std::io::Error::from)?;
-    outcome.and(closed.map_err(Into::into))
+    match outcome {
+        Ok(()) | Err(Failure::Absent) => closed.map_err(Into::into).and(outcome),
+        failed => failed,
+    }
 }
 
 /// A client of the node that runs in a directory.

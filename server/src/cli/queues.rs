@@ -1,4 +1,4 @@
-//! `ringkeep queues`: shows the queues, and lists, retries and discards their dead jobs.
+//! `ringkeep queues`: shows the queues, and lists, requeues and discards their dead jobs.
 
 use clap::{Args, Subcommand};
 use ringkeep::{Client, DeadJob, Queue};
@@ -13,6 +13,8 @@ use super::output::{Output, complain, printable};
 const PAGE_JOBS: u32 = 256;
 /// The bytes of a value or an error that the table shows.
 const SHOWN_BYTES: usize = 80;
+/// The default of `--limit` for lists.
+const SHOWN_MAX: usize = 1_000;
 
 #[derive(Args, Debug)]
 pub(super) struct Queues {
@@ -21,9 +23,9 @@ pub(super) struct Queues {
     /// Name of a strong bucket. The default is all of them for the list of queues, and otherwise "default".
     #[arg(short, long, global = true)]
     bucket: Option<String>,
-    /// The most queues or jobs to show.
-    #[arg(long, value_name = "COUNT", default_value_t = 1_000, global = true)]
-    limit: usize,
+    /// The most queues or jobs to show, by default 1,000, or to change with --all.
+    #[arg(long, value_name = "COUNT", global = true)]
+    limit: Option<usize>,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }
@@ -96,13 +98,31 @@ pub(super) async fn run(client: Client, out: Output, wanted: &Queues) -> Outcome
     let named = |name: &String| bucket.queue(name.clone());
     match &wanted.command {
         None => list_queues(client, out, wanted).await,
-        Some(JobCommand::Dead { queue }) => list_dead(named(queue), out, wanted.limit).await,
+        Some(JobCommand::Dead { queue }) => {
+            list_dead(named(queue), out, wanted.limit.unwrap_or(SHOWN_MAX)).await
+        }
         Some(JobCommand::Show { queue, id }) => show(named(queue), out, id).await,
         Some(JobCommand::Requeue(jobs)) => {
-            change(named(&jobs.queue), out, jobs, "requeued", Queue::requeue).await
+            change(
+                named(&jobs.queue),
+                out,
+                jobs,
+                wanted.limit,
+                "requeued",
+                Queue::requeue,
+            )
+            .await
         }
         Some(JobCommand::Discard(jobs)) => {
-            change(named(&jobs.queue), out, jobs, "discarded", Queue::discard).await
+            change(
+                named(&jobs.queue),
+                out,
+                jobs,
+                wanted.limit,
+                "discarded",
+                Queue::discard,
+            )
+            .await
         }
     }
 }
@@ -174,6 +194,7 @@ async fn change(
     queue: Queue,
     out: Output,
     selection: &Selection,
+    limit: Option<usize>,
     verb: &str,
     operation: impl AsyncFn(&Queue, &str) -> ringkeep::Result<bool>,
 ) -> Outcome {
@@ -188,9 +209,10 @@ async fn change(
     }
     let mut jobs = DeadJobs::of(queue.clone());
     while selection.all
+        && limit.is_none_or(|limit| count < limit)
         && let Some(job) = jobs.next().await?
     {
-        count += u64::from(operation(&queue, &job.id).await?);
+        count += usize::from(operation(&queue, &job.id).await?);
     }
     if out.json {
         out.value(&json!({ verb: count }))?;
@@ -201,7 +223,12 @@ async fn change(
 }
 
 async fn list_queues(client: Client, out: Output, wanted: &Queues) -> Outcome {
-    let queues = ringkeep_admin::queues(&client, wanted.bucket.as_deref(), wanted.limit).await?;
+    let queues = ringkeep_admin::queues(
+        &client,
+        wanted.bucket.as_deref(),
+        wanted.limit.unwrap_or(SHOWN_MAX),
+    )
+    .await?;
     if out.json {
         return Ok(out.value(&queues)?);
     }

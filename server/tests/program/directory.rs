@@ -62,6 +62,10 @@ async fn commands_reach_an_open_and_a_closed_directory() {
         &run(path, &format!("queues discard mail {id}"), 1),
         &["no dead job"],
     );
+    assert_eq!(
+        run(path, "queues discard mail --all --limit 0", 0),
+        "discarded: 0\n"
+    );
     assert_eq!(run(path, "queues discard mail --all", 0), "discarded: 1\n");
     contains(
         &run(path, "queues --json", 0),

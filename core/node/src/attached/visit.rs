@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{PAUSE, socket_in};
 use crate::Node;
+use crate::health::ProblemKind;
 use crate::lifecycle::{engine, open_on};
 use crate::topology::NodeTopology;
 use ringkeep_base::env::Env;
@@ -59,7 +60,7 @@ impl Visitor {
     /// Takes the node over and gives it up as other processes go and come, until `end` is set.
     ///
     /// # Errors
-    /// Those of closing the node.
+    /// Those of closing the node. `Corruption` if its data is damaged.
     pub async fn stay(mut self, end: &Latch) -> Result<()> {
         let mark = self.directory.join(VISITOR);
         while self.env.deadline(INTERVAL).limit(end.wait()).await.is_err() {
@@ -87,7 +88,14 @@ impl Visitor {
 
     async fn close(&self, node: Node, timeout: Option<Duration>) -> Result<()> {
         if self.place == self.present_place() {
-            return node.close(timeout).await;
+            let damage = node
+                .core()
+                .problems
+                .current()
+                .remove(&ProblemKind::DiskDamaged);
+            node.close(timeout).await?;
+            // No application has seen the status, and the command may have missed keys.
+            return damage.map_or(Ok(()), |text| Err(Error::corrupt(text)));
         }
         // Another directory was moved to its path, and a close would write into that.
         node.kill();

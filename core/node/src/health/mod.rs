@@ -15,5 +15,5 @@ pub(crate) use clock::NodeClock;
 pub(crate) use latency::{Latencies, Served, lacks_room};
 pub use latency::{Operation, OperationLatency};
 pub use metrics::PeerLoad;
-pub(crate) use problems::{ProblemMonitor, shared_problems};
+pub(crate) use problems::{ProblemKind, ProblemMonitor, shared_problems};
 pub(crate) use status::Health;
