@@ -299,18 +299,19 @@ impl Merger {
             if front.run < oldest_run {
                 break;
             }
-            let replacing = Action::Record { generation };
-            // The earlier entry is no record of this generation. The result replaces it, and all before it.
-            if front.entry.action != action && front.entry.action != replacing {
-                action = replacing;
-                break;
+            match front.entry.action {
+                Action::Merge { .. } => {}
+                Action::Record { .. } => action = Action::Record { generation },
+                Action::Delete | Action::Value { .. } => {
+                    action = Action::Record { generation };
+                    break;
+                }
             }
             let cursor = cursor_of(&mut self.cursors, front.run);
             let record = cursor.load(&front.entry.value).await?;
             let merged =
                 merge(Some(&value), &record).map_err(|error| cursor.damaged(error.message()))?;
             value = merged.changed.unwrap_or(value);
-            action = front.entry.action;
         }
         Ok(Merged {
             place: newest.entry.place.clone(),

@@ -69,7 +69,7 @@ pub(crate) enum Action {
     Value { expires: Option<u64> },
     /// Replaces the record of a key in an eventual bucket. `generation` is that of the cluster that wrote it.
     Record { generation: u32 },
-    /// Merges with an earlier record of the same generation, and replaces anything else.
+    /// Merges with an earlier record, and replaces anything else.
     Merge { generation: u32 },
 }
 

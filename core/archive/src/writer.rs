@@ -40,8 +40,7 @@ pub enum Content {
 pub enum Change {
     /// Replaces what earlier runs have.
     Put(Content),
-    /// Merges an encoded record with that of earlier runs. It replaces one of an earlier generation, because the
-    /// new cluster has loaded that.
+    /// Merges an encoded record with that of earlier runs.
     Merge(Bytes),
     /// Removes the key.
     Delete,

@@ -54,7 +54,7 @@ pub struct ShardLoad<'a> {
 
 impl Strong {
     /// Begins to load a shard of a sealed topology that is still opening. `version` identifies the restore, and is that
-    /// of all records. `None` if the shard must be loaded by commands: it has batches, or counts its size.
+    /// of all records. `None` if the shard must be loaded by commands, because it has batches.
     ///
     /// # Errors
     /// `QuorumUnavailable` if too few owners vote for the loader.
@@ -64,9 +64,7 @@ impl Strong {
             .buckets
             .get(&shard.bucket)
             .ok_or_else(|| gone(shard.bucket))?;
-        if bucket.max_bytes.is_some() {
-            return Ok(None);
-        }
+
         let electorate = Electorate::of(shard, &topology, bucket);
         let term = Term {
             epoch: electorate.epoch,
@@ -110,6 +108,7 @@ impl ShardLoad<'_> {
             check_key(&key, limits.key_bytes_max)?;
             check_value(&value, limits.value_bytes_max)?;
         } else if Inner::Usage.has(&key) {
+            // The leader counts the size of a cache again.
             return Ok(());
         }
         let record = Record {

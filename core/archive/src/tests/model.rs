@@ -13,8 +13,7 @@ use ringkeep_ring::shard::ShardId;
 
 const SHARDS: u16 = 6;
 
-/// The content of each key, and the generation that wrote it.
-type Keys = BTreeMap<Bytes, (Content, u32)>;
+type Keys = BTreeMap<Bytes, Content>;
 
 #[derive(Clone, Default)]
 struct Model(BTreeMap<ShardId, Keys>);
@@ -23,7 +22,7 @@ impl Model {
     fn items(&self) -> Vec<Item> {
         let mut items = Vec::new();
         for (&shard, keys) in &self.0 {
-            for (key, (content, _)) in keys.clone() {
+            for (key, content) in keys.clone() {
                 items.push(Item {
                     shard,
                     key,
@@ -35,17 +34,17 @@ impl Model {
     }
 }
 
-fn apply(keys: &mut Keys, key: Bytes, change: Change, generation: u32) {
+fn apply(keys: &mut Keys, key: Bytes, change: Change) {
     let content = match (change, keys.remove(&key)) {
         (Change::Delete, _) => return,
         (Change::Put(content), _) => content,
-        (Change::Merge(new), Some((Content::Record(old), written))) if written == generation => {
+        (Change::Merge(new), Some(Content::Record(old))) => {
             let merged = decode(&old).unwrap().merge(&decode(&new).unwrap());
             Content::Record(encode(&merged))
         }
         (Change::Merge(new), _) => Content::Record(new),
     };
-    keys.insert(key, (content, generation));
+    keys.insert(key, content);
 }
 
 fn any_change(fixture: &Fixture) -> Change {
@@ -78,7 +77,7 @@ async fn write_shard(fixture: &Fixture, writer: &mut RunWriter, keys: &mut Keys)
         if fixture.env.random_below(2) == 0 {
             let change = any_change(fixture);
             writer.add(key.as_bytes(), change.clone()).await.unwrap();
-            apply(keys, key.into(), change, fixture.head().generation);
+            apply(keys, key.into(), change);
         }
     }
 }

@@ -14,7 +14,7 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_causality::limits::take_excess;
 use ringkeep_causality::{Record, decode, encode};
 use ringkeep_peers::gone;
-use ringkeep_ring::{Resolver, Topology};
+use ringkeep_ring::{BucketSettings, Consistency, Level, Resolver, Topology, majority};
 use ringkeep_wire::{Ingest, Route};
 
 /// The batches that travel at a time.
@@ -158,7 +158,10 @@ impl RecordLoad {
                 match delivery {
                     Ok(Delivery::Stored(_)) => drop(stored.insert(*owner)),
                     Ok(Delivery::Stale(_)) => failure = Some(too_slow(*owner)),
-                    Err(error) => failure = Some(error),
+                    Err(error) => {
+                        let text = format!("n{owner} has not stored a record: {}", error.message());
+                        failure = Some(Error::new(error.kind(), text));
+                    }
                 }
             }
             // A new owner may have copied the shard before these records came.
@@ -167,7 +170,9 @@ impl RecordLoad {
             }
             lacking.retain(|owner| !stored.contains(owner));
             let has_stored = |owner| stored.contains(&owner);
-            if !stored.is_empty() && sets.iter().all(|set| topology.is_met(set, &has_stored)) {
+            let has_majority = sets.iter().all(|set| topology.is_met(set, &has_stored));
+            let has_enough = has_majority && (lacking.is_empty() || !needs_all(bucket));
+            if !stored.is_empty() && has_enough {
                 let mut left_out = self.left_out.lock();
                 left_out.retain(|owner| !stored.contains(owner));
                 left_out.extend(lacking);
@@ -185,5 +190,13 @@ impl RecordLoad {
             .into_iter()
             .find(|owner| self.exchange.is_too_slow(*owner));
         Err(slow.map(too_slow).or(failure).unwrap_or_else(unavailable))
+    }
+}
+
+/// Whether the reads of a bucket may rely on writes to more than a majority.
+fn needs_all(bucket: &BucketSettings) -> bool {
+    match bucket.w {
+        Level::Count(count) => usize::from(count) > majority(bucket.n.total()),
+        Level::Consistency(level) => level == Consistency::All,
     }
 }

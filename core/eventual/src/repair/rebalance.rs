@@ -179,7 +179,7 @@ impl Rebalance {
     /// A load from the archive leaves no hints. So the owners of its shards count as behind until they have compared.
     fn compare_loaded(&self, loaded: &Topology, topology: &Topology) {
         let me = self.context.replica.number();
-        for (partition, _) in self.context.replica.copies().all() {
+        for partition in topology.partition_ids() {
             for bucket in topology.buckets_in(partition) {
                 let shard = ShardId {
                     partition,

@@ -2,6 +2,7 @@
 //! runs. The head names the member that loads, and its progress, so that any other can go on from there.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join};
@@ -12,6 +13,7 @@ use ringkeep_strong::ShardLoad;
 use super::head::HeadWriter;
 use super::loader::Loader;
 use super::recovery::{new_loads, overtaken_loads};
+use super::status::SLOW_LINK_ADVICE;
 use super::{eventual, strong};
 use crate::NodeCore;
 use crate::administration::version_floor;
@@ -34,6 +36,9 @@ use ringkeep_wire::control;
 
 /// The bytes that are loaded at a time.
 pub(super) const CHUNK_BYTES: usize = 2 << 20;
+
+/// A chunk that takes longer is reported.
+const SLOW_CHUNK: Duration = Duration::from_secs(30);
 
 /// A smaller shard is not worth a table and an election, and is loaded by commands.
 const TABLE_BYTES_MIN: usize = 512 << 10;
@@ -296,7 +301,6 @@ impl HeadWriter {
     }
 }
 
-/// Strong keys that do not become tables are written by commands, which have time limits.
 fn with_slow_link_advice(error: Error) -> Error {
     if !matches!(
         error.kind(),
@@ -305,8 +309,7 @@ fn with_slow_link_advice(error: Error) -> Error {
         return error;
     }
     let text = format!(
-        "its owners have not stored a key in time ({}). If all of them run, the links between them may be \
-         too slow for these values: raise timeouts.peer_ms and timeout_ms",
+        "its owners have not stored a key in time ({}). {SLOW_LINK_ADVICE}",
         error.message()
     );
     Error::new(error.kind(), text)
@@ -394,10 +397,12 @@ impl<'a> Load<'a> {
             let mut marks = Vec::new();
             if !topology.opening {
                 self.discard_others(&topology).await?;
-            } else if largest_bytes + SIBLINGS_BYTES
-                < self.writer.core.settings.tuning.record_bytes as usize
+            } else if self.restore.after.is_none()
+                && largest_bytes + SIBLINGS_BYTES
+                    < self.writer.core.settings.tuning.record_bytes as usize
             {
-                // Otherwise siblings may have got keys of their own. The old marks then let the shards be uploaded again.
+                // Otherwise siblings may have got keys of their own, also from an earlier loader.
+                // The old marks then let the shards be uploaded again.
                 marks = eventual::present_marks(self.writer, &self.head).await?;
             }
             marks.extend(strong::present_marks(self.writer, &self.head).await?);
@@ -456,7 +461,11 @@ impl<'a> Load<'a> {
             let is_undecided = start > 0 && is_small(&items[start..]);
             let undecided = items.split_off(if is_undecided { start } else { items.len() });
             let loading = self.load_chunk(topology, &mut open, items);
-            let ((), next) = try_join(loading, reader.next(CHUNK_BYTES)).await?;
+            let ((), next) = try_join(
+                self.watched(reader.progress(), loading),
+                reader.next(CHUNK_BYTES),
+            )
+            .await?;
             items = undecided;
             items.extend(next);
             let activity = format!(
@@ -468,6 +477,24 @@ impl<'a> Load<'a> {
         }
         self.end_shard(open).await?;
         Ok(largest_bytes)
+    }
+
+    /// Lets the status say if a chunk takes long. Its error may come much later.
+    async fn watched(
+        &self,
+        progress: f64,
+        loading: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let core = &self.writer.core;
+        let mut loading = std::pin::pin!(loading);
+        if let Ok(loaded) = core.env.deadline(SLOW_CHUNK).limit(&mut loading).await {
+            return loaded;
+        }
+        let percent = 100.0 * progress;
+        core.archive_status.show(format!(
+            "its owners are slow to store the keys before {percent:.0} %. {SLOW_LINK_ADVICE}"
+        ));
+        loading.await
     }
 
     /// Loads the next keys. `open` is the shard of the last one so far.
@@ -549,7 +576,8 @@ impl<'a> Load<'a> {
         }
         self.records
             .add(records, &|| self.loader.check_lease())
-            .await?;
+            .await
+            .map_err(with_slow_link_advice)?;
         let store = self.loader.store(values.iter().map(Item::byte_len).sum());
         store
             .load_archived(&self.head.buckets, values)

@@ -25,6 +25,9 @@ const LAG_ALLOWANCE: Duration = Duration::from_secs(10);
 /// A member without the setting `archive` forgets the news after this time, because the archive may be turned off.
 const NEWS_LIFETIME: Duration = Duration::from_secs(30);
 
+pub(super) const SLOW_LINK_ADVICE: &str = "If this lasts for minutes although all members run, their links are too slow: set \
+    timeouts.peer_ms, timeout_ms and limits.record_age_ms to ten times what the largest value, or 2 MiB, takes";
+
 /// The last news, and its origin.
 #[derive(Clone, Debug)]
 pub(super) struct Heard {
@@ -374,13 +377,10 @@ impl ArchiveStatus {
             (Some(error), ..) if is_permanent(&error) => (error.kind(), error.message().to_owned()),
             (Some(error), ..) => (ErrorKind::QuorumUnavailable, error.message().to_owned()),
             (None, Some(activity), _) => (ErrorKind::QuorumUnavailable, activity),
-            (None, None, Some(wait)) if self.life.look(Life::wait) == Some(Wait::Load) => {
-                let advice = "If this lasts for minutes on slow links, raise timeouts.peer_ms and timeout_ms";
-                (
-                    ErrorKind::QuorumUnavailable,
-                    format!("it waits for {wait}. {advice}"),
-                )
-            }
+            (None, None, Some(wait)) if self.life.look(Life::wait) == Some(Wait::Load) => (
+                ErrorKind::QuorumUnavailable,
+                format!("it waits for {wait}. {SLOW_LINK_ADVICE}"),
+            ),
             (None, None, Some(wait)) => {
                 (ErrorKind::QuorumUnavailable, format!("it waits for {wait}"))
             }

@@ -39,13 +39,13 @@ impl NodeTopology {
         let Some(before) = self.current() else {
             return Ok(());
         };
-        let mut shards = self.select_shards(next, |step, me| step.moved_shards(me));
+        let mut shards = self.select_shards(next, |step, me| step.moved_shards(me.number));
         if !shards.is_empty() {
             let doubtful = self.doubtful_members(&before, next);
             self.retain_unanswered(&mut shards, next, doubtful, peers)
                 .await;
         }
-        shards.extend(self.select_shards(next, |step, me| step.lost_meanwhile(me)));
+        shards.extend(self.select_shards(next, |step, me| step.lost_meanwhile(me.number)));
         // The intact records of a damaged replica may be the only copies, and another owner's are about to replace them.
         let waived = next.waived.difference(&before.waived).copied();
         shards.extend(

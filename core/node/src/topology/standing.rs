@@ -23,7 +23,7 @@ use ringkeep_membership::Members;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::shard::ShardId;
-use ringkeep_ring::{Departure, Loss, Topology};
+use ringkeep_ring::{Departure, Loss, Member, Topology, Transition};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
 
@@ -239,7 +239,7 @@ impl NodeTopology {
     /// archive has them, so it serves what is left. Caches have been emptied instead. It also notes the partitions whose
     /// report a new era has undone: all of them, if that was the report of an unfinished restore.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
-        let mut shards = self.select_shards(next, |step, me| step.regained_shards(me));
+        let mut shards = self.select_shards(next, |step, me| step.regained_shards(me.number));
         shards.retain(|shard| {
             let bucket = next.buckets.get(&shard.bucket);
             bucket.is_some_and(|bucket| bucket.max_bytes.is_none())
@@ -277,7 +277,7 @@ impl NodeTopology {
     /// # Errors
     /// Those of `SetAside`. This node must not take the topology then, because its engines would drop those shards.
     pub(super) async fn save_undone_shards(&self, next: &Topology) -> Result<()> {
-        let shards = self.select_shards(next, |step, me| step.undone_shards(me));
+        let shards = self.select_shards(next, |step, me| step.undone_shards(me.number));
         if shards.is_empty() {
             return Ok(());
         }
@@ -291,13 +291,13 @@ impl NodeTopology {
     pub(super) fn select_shards(
         &self,
         next: &Topology,
-        select: fn(ringkeep_ring::Transition<'_>, NodeNumber) -> BTreeSet<ShardId>,
+        select: fn(Transition<'_>, &Member) -> BTreeSet<ShardId>,
     ) -> BTreeSet<ShardId> {
         let Some(before) = self.current() else {
             return BTreeSet::new();
         };
         let me = before.member_with_id(&self.id);
-        me.map(|me| select(next.since(&before), me.number))
+        me.map(|me| select(next.since(&before), me))
             .unwrap_or_default()
     }
 
