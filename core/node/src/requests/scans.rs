@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
 
 use crate::NodeCore;
@@ -14,7 +13,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
-    Caller, LocalReplica, ScanRequest, TopologySource, TransactRequest, TransactResults, no_cluster,
+    Caller, ScanRequest, TopologySource, TransactRequest, TransactResults, no_cluster,
 };
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{Topology, majority};
