@@ -36,7 +36,7 @@ export interface LimitSettings {
   record_age_ms?: number | undefined
   /**
    * Maximum number of connections that a node accepts. Each needs a file descriptor and some memory. One address gets
-   * at most half of them.
+   * half of them, or 2,048.
    */
   connections?: number | undefined
 }

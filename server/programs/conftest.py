@@ -56,7 +56,7 @@ class Ring:
         self.client = redis.Redis.from_url(self.url, socket_timeout=TIMEOUT)
 
     def leader(self):
-        replicas = self.nodes[0].ask("explain", "first", "-b", "redis0")["replicas"]
+        replicas = self.nodes[0].ask("keys", "explain", "first", "-b", "redis0")["replicas"]
         (id_,) = [replica["id"] for replica in replicas if replica["role"] == "leader"]
         return next(node for node in self.nodes if node.id == id_)
 

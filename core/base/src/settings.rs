@@ -455,6 +455,12 @@ impl Settings {
         let usual_ms = (self.timeouts.peer_ms / 2).max(1_000);
         Duration::from_millis(self.tuning.connect_ms.unwrap_or(usual_ms))
     }
+
+    /// The most connections from one address, so that one client cannot use up all of them.
+    #[must_use]
+    pub fn connections_per_address(&self) -> u32 {
+        (self.limits.connections / 2).max(2_048)
+    }
 }
 
 pub(super) fn unknown_name(name: &str) -> String {

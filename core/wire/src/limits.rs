@@ -42,7 +42,7 @@ impl Limits {
             peer_bytes_in_flight_max: settings.memory().peer,
             requests_in_flight_max: settings.tuning.requests_in_flight,
             connections_max: settings.limits.connections,
-            connections_per_address_max: settings.limits.connections.div_ceil(2),
+            connections_per_address_max: settings.connections_per_address(),
             handshake: settings.connect_timeout(),
             control_late_max: settings.timeout().max(CONTROL_LATE),
         }

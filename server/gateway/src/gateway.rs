@@ -71,7 +71,7 @@ pub fn open(mut settings: Settings, env: Env) -> BoxFuture<'static, Result<(Node
             tokens: settings.tls.tokens.clone(),
             tls: redis.tls.then(|| settings.tls.clone()),
             clients_max: settings.limits.connections,
-            clients_per_address_max: settings.limits.connections.div_ceil(2),
+            clients_per_address_max: settings.connections_per_address(),
             handshake: settings.connect_timeout(),
             ..GatewaySettings::new(listen)
         });

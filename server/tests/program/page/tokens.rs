@@ -27,10 +27,10 @@ fn asked(node: &Serving, request: &str, token: &str, body: &str) -> u16 {
 pub(crate) fn guarded(folder: &Path) -> (Serving, String, String) {
     let path = |name: &str| folder.join(name).to_str().unwrap().to_owned();
     let made = |arguments: &[&str]| Ran::from(command(arguments).output().unwrap()).ok();
-    made(&["certs", &path("certs")]);
+    made(&["tools", "certs", &path("certs")]);
     let file = path("tokens.toml");
     let token = |name, role| {
-        made(&["token", name, "--role", role, "--file", &file])
+        made(&["tools", "token", name, "--role", role, "--file", &file])
             .trim()
             .to_owned()
     };

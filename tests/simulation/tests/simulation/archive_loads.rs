@@ -193,7 +193,10 @@ fn slow(seconds_per_mb: u32) -> LinkQuality {
 #[test]
 fn large_values_of_eventual_buckets_and_caches_reach_all_owners_over_slow_links() {
     on_all_threads(seeds(6, 100), |seed| {
-        let tune = |settings: &mut Settings| settings.partitions = PARTITIONS.into();
+        let tune = |settings: &mut Settings| {
+            settings.partitions = PARTITIONS.into();
+            settings.archive_caches = true;
+        };
         Deployment::run_archived(seed, 3, tune, async |app| {
             app.journal.set_load(Load::Idle);
             let buckets = [
