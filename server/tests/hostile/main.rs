@@ -58,7 +58,7 @@ struct Target {
 
 fn write_secrets(directory: &Path) {
     let made = Command::new(env!("CARGO_BIN_EXE_ringkeep"))
-        .arg("certs")
+        .args(["tools", "certs"])
         .arg(directory)
         .output()
         .unwrap();
