@@ -75,7 +75,6 @@ impl RecordLoad {
     fn batches(&self, topology: &Topology, records: Vec<ArchivedRecord>) -> Result<Vec<Ingest>> {
         let context = &self.exchange.context;
         let bytes_max = context.settings.tuning.record_bytes as usize;
-        let now_ms = context.env.unix_ms();
         let route = |bucket, key: &Bytes| Route {
             bucket,
             partition: topology.partition_of(bucket, key),
@@ -92,13 +91,9 @@ impl RecordLoad {
         } in records
         {
             let settings = topology.buckets.get(&bucket).ok_or_else(|| gone(bucket))?;
-            let mut record = decode(&encoded)?;
-            // A new cluster has nothing that a tombstone could replace.
-            if topology.opening && record.live(now_ms).next().is_none() {
-                continue;
-            }
 
             if encoded.len() > bytes_max {
+                let mut record = decode(&encoded)?;
                 for (key, sibling) in take_excess(&key, &mut record, bytes_max) {
                     if settings.resolver == Resolver::Siblings {
                         tracing::warn!(

@@ -16,7 +16,7 @@ use crate::{Bucket, Store, TimeLimit, WriteOptions};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_commands::collections::Pages;
-use ringkeep_commands::{Call, Command, Reply, is_inner_key, pack};
+use ringkeep_commands::{Call, Command, Inner, Reply, is_inner_key, pack};
 use ringkeep_peers::{BATCH_CALLS_MAX, Caller};
 use ringkeep_ring::{BucketSettings, Kind};
 
@@ -77,7 +77,8 @@ pub(super) fn call_lanes(calls: &[Call]) -> std::slice::Chunks<'_, Call> {
 
 async fn load_strong(store: &Store, bucket: &Bucket, items: &[Item]) -> Result<()> {
     let mut calls = Vec::new();
-    for item in items {
+    // A cache counts its size again. That key would lead to another shard, which may be taking a table.
+    for item in items.iter().filter(|item| !Inner::Usage.has(&item.key)) {
         for value in &item.values {
             calls.push(Call {
                 expiry: expiry(Some(ttl_of(value))),
