@@ -11,10 +11,12 @@ const { iterablePromise } = require('./feed.js')
 
 const RETRY_PAUSE = 1000
 const IO_TIME = 10
+/** The `revalidate` of a page that is cached for good. */
+const NEVER = 0xfffffffe
 const LASTING = ['RINGKEEP_INVALID_ARGUMENT', 'RINGKEEP_CLOSED', 'RINGKEEP_CANCELED']
 /** A module may call these while the build loads it, because they return no data. */
 const WITHOUT_DATA = ['put', 'putMany', 'push', 'publish', 'jobs']
-const UNCHANGED = ['constructor', 'queue', 'subscribe', 'events', 'work', 'createBucket']
+const UNCHANGED = ['constructor', 'queue', 'subscribe', 'events', 'work', 'mirror', 'createBucket', 'alterBucket']
 const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
 
 const isBuild = ({ NEXT_PHASE }) => NEXT_PHASE === 'phase-production-build'
@@ -26,11 +28,13 @@ const needsEmptyStore = (variables) => isBuild(variables) && !variables.RINGKEEP
 const loaded = (name) => require.cache[Object.keys(require.cache).find((file) => file.endsWith(name))]?.exports
 
 /** The error is also printed, because a page that catches it would keep its fallback for good. */
+function reported(text) {
+  console.error(`ringkeep: ${text}`)
+  return invalid(text)
+}
+
 function refusal(name) {
-  const remedy = 'Await connection() of next/server before it, or give the build RINGKEEP_CONNECT'
-  const error = invalid(`${name} would use the empty store of next build. ${remedy}`)
-  console.error(`ringkeep: ${error.message}`)
-  return error
+  return reported(`${name} would use the empty store of next build. Await connection() of next/server before it, or give the build RINGKEEP_CONNECT`)
 }
 
 /**
@@ -92,19 +96,40 @@ async function refuseUnlessDeferred(name) {
 
 let renderings
 
+/** The kind of page or route that Next.js is computing, if any. */
+function rendering() {
+  renderings ??= loaded('work-unit-async-storage.external.js')?.workUnitAsyncStorage
+  return renderings?.getStore()
+}
+
+/** The reads of a mirror cannot wait for a request, so a page that is rendered once would keep their values for good. */
+function guardMirror({ prototype }) {
+  for (const name of ['get', 'has', 'keys', 'size']) {
+    const { get, value } = Object.getOwnPropertyDescriptor(prototype, name)
+    function read(...args) {
+      const page = rendering()
+      if (page?.type.startsWith('prerender') && !(page.revalidate < NEVER)) {
+        throw reported('Next.js would cache this read of a mirror for good. Await connection() of next/server before it')
+      }
+      return (get ?? value).apply(this, args)
+    }
+    Object.defineProperty(prototype, name, get ? { get: read } : { value: read })
+  }
+}
+
 /** With `cacheComponents`, the server caches all that a page computes without I/O. A local call would look like that. */
 function pauseIfPrerendering() {
-  renderings ??= loaded('work-unit-async-storage.external.js')?.workUnitAsyncStorage
-  return renderings?.getStore()?.type.startsWith('prerender') ? sleep(IO_TIME) : undefined
+  return rendering()?.type.startsWith('prerender') ? sleep(IO_TIME) : undefined
 }
 
 let isPrevented = false
 
 /** Leaves the pages that use the store to their requests. */
-function preventPrerendering(variables, Bucket, ...others) {
+function preventPrerendering(variables, Mirror, Bucket, ...others) {
   if (isPrevented) return
   isPrevented = true
   const classes = [Bucket, ...others]
+  if (isBuild(variables) || isServer()) guardMirror(Mirror)
   if (needsEmptyStore(variables)) {
     intercept(classes, refuseUnlessDeferred)
     Bucket.prototype.mirror = async () => refusingMirror()

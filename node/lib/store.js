@@ -7,6 +7,7 @@ const { ClusterAdmin, metrics } = require('./admin.js')
 const { Bucket, INTERNAL } = require('./bucket.js')
 const { bytes, codecOf, typeName } = require('./codec.js')
 const { IoError, invalid } = require('./errors.js')
+const { Mirror } = require('./mirror.js')
 const next = require('./next.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
@@ -153,7 +154,7 @@ async function fromEnv(path, o = {}) {
   const directory = path === undefined ? undefined : pathText(path)
   // A test may have replaced `process.env` by an object with values of any type.
   const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
-  next.preventPrerendering(variables, Bucket, Queue, ClusterAdmin)
+  next.preventPrerendering(variables, Mirror, Bucket, Queue, ClusterAdmin)
   if (next.needsEmptyStore(variables)) {
     next.warnWithoutInstrumentation()
     return open()

@@ -211,7 +211,7 @@ def call(function: Callable[[Any], object], argument: object, /) -> object:
 
 
 def _end_forked_child(parent: int, error: BaseException | None) -> None:
-    """A child that a handler has forked ends with that handler. Otherwise it would go on as a worker."""
+    """A child that a handler has forked ends with that handler, as by `os._exit`. It must not go on as a worker."""
     if os.getpid() == parent:
         return
     code = error.code if isinstance(error, SystemExit) else error
@@ -235,9 +235,13 @@ class _EventLoop:
         outcome: Future[object] = Future()
 
         async def settle() -> None:
+            pid = os.getpid()
             try:
-                outcome.set_result(await awaitable)
+                result = await awaitable
+                _end_forked_child(pid, None)
+                outcome.set_result(result)
             except BaseException as error:
+                _end_forked_child(pid, error)
                 outcome.set_exception(error)
 
         with self._lock:

@@ -171,6 +171,14 @@ impl Command {
         client.path.clone()
     }
 
+    /// Whether the command makes a copy, which must not pass for complete if the data is damaged.
+    pub(super) fn copies_keys(&self) -> bool {
+        matches!(
+            self,
+            Self::Ring(RingCommand::Export(_) | RingCommand::Cluster(ClusterCommand::Backup(_)))
+        )
+    }
+
     /// Whether errors are printed as JSON.
     pub(super) fn json(&self) -> bool {
         match self {

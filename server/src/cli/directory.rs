@@ -5,19 +5,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringkeep::{Client, Env, Error, Settings};
+use ringkeep::{Client, Env, Error, ErrorKind, Settings};
 use ringkeep_base::latch::Latch;
 use ringkeep_node::attached::{Visitor, socket_in};
 use ringkeep_surface::log::{self, LogLevel};
 use tokio::runtime::Builder;
 
-use super::outcome::{Failure, Outcome};
+use super::arguments::Command;
+use super::outcome::Outcome;
 use super::output::complain;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs a command while the directory has a node.
-pub(super) fn with_node(directory: &Path, command: impl FnOnce() -> Outcome) -> Outcome {
+pub(super) fn with_node(directory: &Path, command: Command) -> Outcome {
     // The node names damaged keys only once.
     log::forward(LogLevel::Error, |record| complain(&record.message))?;
     let outcome = visit(directory, command);
@@ -25,7 +26,7 @@ pub(super) fn with_node(directory: &Path, command: impl FnOnce() -> Outcome) -> 
     outcome
 }
 
-fn visit(directory: &Path, command: impl FnOnce() -> Outcome) -> Outcome {
+fn visit(directory: &Path, command: Command) -> Outcome {
     let runtime = Builder::new_multi_thread()
         .on_thread_start(log::capture_this_thread)
         .enable_all()
@@ -35,12 +36,17 @@ fn visit(directory: &Path, command: impl FnOnce() -> Outcome) -> Outcome {
     let end = Arc::new(Latch::default());
     let ended = Arc::clone(&end);
     let staying = runtime.spawn(async move { visitor.stay(&ended).await });
-    let outcome = command();
+    let needs_all_keys = command.copies_keys();
+    let outcome = super::carry_out(command);
     end.set();
     let closed = runtime.block_on(staying).map_err(std::io::Error::from)?;
-    match outcome {
-        Ok(()) | Err(Failure::Absent) => closed.map_err(Into::into).and(outcome),
-        failed => failed,
+    match (outcome, closed) {
+        (Ok(()), Err(error)) if needs_all_keys => Err(error.into()),
+        (outcome, Err(error)) if error.kind() == ErrorKind::Corruption => {
+            complain(error.message());
+            outcome
+        }
+        (outcome, closed) => outcome.and(closed.map_err(Into::into)),
     }
 }
 

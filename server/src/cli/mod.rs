@@ -67,7 +67,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
 
 fn start(command: Command) -> Outcome {
     match command.directory() {
-        Some(path) => directory::with_node(&path, || carry_out(command)),
+        Some(path) => directory::with_node(&path, command),
         None => carry_out(command),
     }
 }
