@@ -108,8 +108,11 @@ function guardMirror({ prototype }) {
     const { get, value } = Object.getOwnPropertyDescriptor(prototype, name)
     function read(...args) {
       const page = rendering()
-      if (page?.type.startsWith('prerender') && !(page.revalidate < NEVER)) {
-        throw reported('Next.js would cache this read of a mirror for good. Await connection() of next/server before it')
+      if (page?.type === 'prerender-legacy') {
+        // The page may be meant to be static, or turn out to be dynamic.
+        if (page.revalidate >= NEVER) console.warn('ringkeep: if this page is static, it keeps its read of a mirror. To avoid that, make it dynamic, or set revalidate')
+      } else if (page?.type.startsWith('prerender')) {
+        throw reported('Next.js would cache this read of a mirror. Await connection() of next/server before it')
       }
       return (get ?? value).apply(this, args)
     }
