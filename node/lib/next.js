@@ -102,18 +102,25 @@ function rendering() {
   return renderings?.getStore()
 }
 
+let hasWarned = false
+
 /** The reads of a mirror cannot wait for a request, so a page that is rendered once would keep their values for good. */
+function checkMirrorRead(page) {
+  if (!page?.type.startsWith('prerender') || page.phase === 'after') return
+  if (page.type !== 'prerender-legacy') {
+    throw reported('Next.js would cache this read of a mirror. Await connection() of next/server before it')
+  }
+  // The page may be meant to be static, or turn out to be dynamic.
+  if (hasWarned || page.revalidate < NEVER) return
+  hasWarned = true
+  console.warn('ringkeep: a static page keeps its read of a mirror. To avoid that, make it dynamic, or set revalidate')
+}
+
 function guardMirror({ prototype }) {
-  for (const name of ['get', 'has', 'keys', 'size']) {
+  for (const name of ['get', 'has', 'keys', 'size', 'age']) {
     const { get, value } = Object.getOwnPropertyDescriptor(prototype, name)
     function read(...args) {
-      const page = rendering()
-      if (page?.type === 'prerender-legacy') {
-        // The page may be meant to be static, or turn out to be dynamic.
-        if (page.revalidate >= NEVER) console.warn('ringkeep: if this page is static, it keeps its read of a mirror. To avoid that, make it dynamic, or set revalidate')
-      } else if (page?.type.startsWith('prerender')) {
-        throw reported('Next.js would cache this read of a mirror. Await connection() of next/server before it')
-      }
+      checkMirrorRead(rendering())
       return (get ?? value).apply(this, args)
     }
     Object.defineProperty(prototype, name, get ? { get: read } : { value: read })
