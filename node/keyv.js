@@ -2,7 +2,6 @@
 // Storage adapter for Keyv, a cache interface that many Node.js libraries support.
 
 const { EventEmitter } = require('node:events')
-const { isBuild } = require('./lib/next.js')
 
 const MAX_BYTES = 256 * 1024 * 1024
 
@@ -10,7 +9,7 @@ class KeyvStore extends EventEmitter {
   #store
   #bucket
   #opening
-  #isBuild = isBuild(process.env)
+  #isBuild = process.env.NEXT_PHASE === 'phase-production-build'
   // Keyv provides its iterator only for dialects that it knows.
   opts = { dialect: 'redis' }
   namespace

@@ -196,4 +196,4 @@ function delayExit(finish) {
   process.exit = (code) => void finish().then(() => exit(code))
 }
 
-module.exports = { checkEarlyStart, delayExit, isBuild, needsEmptyStore, patiently, preventPrerendering, warnWithoutInstrumentation }
+module.exports = { checkEarlyStart, delayExit, needsEmptyStore, patiently, preventPrerendering, warnWithoutInstrumentation }
