@@ -396,7 +396,7 @@ impl Context {
         engine.synced(engine.apply(Batch::new())?).await
     }
 
-    /// Marks all copies as recovering if this node has become an owner while it was down. Call it before the node
+    /// Marks all copies as recovering if this node was left out of a move or a load. Call it before the node
     /// serves under this topology.
     async fn renew_if_skipped(&self, topology: &Topology) -> Result<()> {
         let skipped = topology

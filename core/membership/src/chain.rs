@@ -59,6 +59,8 @@ pub enum TopologyChange {
     EndRestores(BTreeSet<u64>, Time),
     /// Gives a cluster that is opening the buckets of its archive.
     Inherit(Box<Inheritance>),
+    /// Lets the load from the archive go on without these members.
+    LeaveOut(BTreeSet<NodeNumber>),
     /// Lets all shards serve, because they are loaded from the archive. Only valid while the topology has this `forced`.
     Open(Epoch),
     /// Like `Open`, although their data could not be loaded.
@@ -193,7 +195,15 @@ impl TopologyChange {
             Self::Open(forced) | Self::AbandonLoad(forced) if *forced != topology.forced => {
                 Ok(None)
             }
-            Self::Open(_) | Self::AbandonLoad(_) if !topology.is_loading_any() => Ok(None),
+            Self::Open(_) | Self::AbandonLoad(_) | Self::LeaveOut(_)
+                if !topology.is_loading_any() =>
+            {
+                Ok(None)
+            }
+            Self::LeaveOut(members) => {
+                let next = topology.next().with_left_out(members);
+                Ok((next.left_out != topology.left_out).then_some(next))
+            }
             Self::AbandonLoad(_) => Ok(Some(topology.next().with_loading_abandoned())),
             Self::Open(_) => Ok(Some(topology.next().with_loading_ended())),
             Self::Emptied(shards) if topology.emptying.is_disjoint(shards) => Ok(None),

@@ -259,9 +259,21 @@ impl NextEpoch {
         self.with_loading_ended()
     }
 
+    /// Returns the next epoch, in which these members have missed records of the load.
+    #[must_use]
+    pub fn with_left_out(mut self, members: &BTreeSet<NodeNumber>) -> Topology {
+        self.left_out = &(&self.left_out | members) & &self.members.keys().copied().collect();
+        self.0
+    }
+
     /// Returns the next epoch, in which the loaded shards serve.
     #[must_use]
-    pub fn with_loading_ended(self) -> Topology {
+    pub fn with_loading_ended(mut self) -> Topology {
+        for number in std::mem::take(&mut self.left_out) {
+            if let Some(member) = self.0.members.get_mut(&number) {
+                member.skipped = self.0.epoch;
+            }
+        }
         Topology {
             opening: false,
             loading: BTreeSet::new(),

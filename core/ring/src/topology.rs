@@ -59,7 +59,7 @@ pub struct Member {
     pub on_probation: bool,
     /// The hash of the boot id with which an ephemeral member has joined. 0 if unknown.
     pub machine: u64,
-    /// The last epoch in which it became an owner while it was down, without copying. Default: never.
+    /// The last epoch in which it became an owner without the data, in a move or a load. Default: never.
     pub skipped: Epoch,
 }
 
@@ -160,6 +160,8 @@ pub struct Topology {
     pub loading: BTreeSet<ShardId>,
     /// The shards of caches that have lost their majority. They serve again once their owners have emptied them.
     pub emptying: BTreeSet<ShardId>,
+    /// The members that have missed records of the present load. They count as `skipped` at its end.
+    pub left_out: BTreeSet<NodeNumber>,
     /// The shards that go on with replicas which may lack data, until they have moved away from their removed owners.
     pub waived: BTreeSet<ShardId>,
     /// The shards of recent recoveries, each with a time above its earlier versions. They do not know the outcomes of
@@ -270,6 +272,7 @@ impl Topology {
             opening: false,
             loading: BTreeSet::new(),
             emptying: BTreeSet::new(),
+            left_out: BTreeSet::new(),
             losses: BTreeMap::new(),
             waived: BTreeSet::new(),
             loaded: BTreeMap::new(),

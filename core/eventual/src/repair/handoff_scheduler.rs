@@ -498,9 +498,8 @@ impl HandoffScheduler {
                 .count();
             let met_or_lost =
                 |owner: &NodeNumber| met.contains_key(owner) || topology.is_removed(*owner);
-            // Earlier writes were acknowledged under another replica count: assume no more than a
-            // majority.
-            let most = if bucket.earlier.is_empty() {
+            // Loaded records, and writes under another replica count, may have reached only a majority.
+            let most = if bucket.earlier.is_empty() && !topology.is_loading_any() {
                 owners.len()
             } else {
                 majority(owners.len())

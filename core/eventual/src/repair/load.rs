@@ -1,5 +1,5 @@
 //! Merges records of the archive into the copies of shards that do not serve. The archive is one more replica, so a
-//! record that arrives late or twice does no harm. A majority gets each; `rebalance` then compares all owners.
+//! record that arrives late or twice does no harm. A majority gets each. Other owners must recover before they count.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,18 @@ use super::exchange::{Exchange, too_slow};
 use super::ingest::{Batcher, Delivery};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time, TraceId};
-use ringkeep_base::sync::Mutex;
 use ringkeep_causality::limits::take_excess;
 use ringkeep_causality::{Record, decode, encode};
 use ringkeep_peers::gone;
-use ringkeep_ring::{BucketSettings, Consistency, Level, Resolver, Topology, majority};
+use ringkeep_ring::{Resolver, Topology};
 use ringkeep_wire::{Ingest, Route};
 
 /// The batches that travel at a time.
 const CONCURRENCY: usize = 8;
 /// The attempts for one batch. Each timeout doubles the time of the next one.
 const ATTEMPTS: usize = 5;
+/// An owner that is not down is left out only after this many attempts.
+const ATTEMPTS_FOR_ALL: usize = 3;
 
 /// A record in the archive.
 #[derive(Debug)]
@@ -37,21 +38,17 @@ pub struct ArchivedRecord {
 #[derive(Debug)]
 pub struct RecordLoad {
     exchange: Exchange,
-    /// Owners that have missed a batch. They get further ones only if the others are no majority.
-    left_out: Mutex<BTreeSet<NodeNumber>>,
 }
 
 impl RecordLoad {
     /// Begins a load.
     #[must_use]
     pub fn new(exchange: Exchange) -> Self {
-        Self {
-            exchange,
-            left_out: Mutex::default(),
-        }
+        Self { exchange }
     }
 
-    /// Stores records, in the order of the archive, on a majority of their owners.
+    /// Stores records, in the order of the archive, on a majority of their owners. The caller must add the
+    /// returned members to `Topology::left_out` before the records count as loaded.
     ///
     /// # Errors
     /// Those of `check_lease` and of the owners. `QuorumUnavailable` if the owners change. It can be repeated.
@@ -59,17 +56,17 @@ impl RecordLoad {
         &self,
         records: Vec<ArchivedRecord>,
         check_lease: &(dyn Fn() -> Result<()> + Sync),
-    ) -> Result<()> {
+    ) -> Result<BTreeSet<NodeNumber>> {
         let topology = self.exchange.topology()?;
+        let mut left_out = topology.left_out.clone();
         for batches in self.batches(&topology, records)?.chunks(CONCURRENCY) {
-            try_join_all(
-                batches
-                    .iter()
-                    .map(|batch| self.store(batch.clone(), check_lease)),
-            )
-            .await?;
+            let stores = batches
+                .iter()
+                .map(|batch| self.store(batch.clone(), &left_out, check_lease));
+            let lacking = try_join_all(stores).await?;
+            left_out.extend(lacking.into_iter().flatten());
         }
-        Ok(())
+        Ok(&left_out - &topology.left_out)
     }
 
     fn batches(&self, topology: &Topology, records: Vec<ArchivedRecord>) -> Result<Vec<Ingest>> {
@@ -115,11 +112,13 @@ impl RecordLoad {
         Ok(batches)
     }
 
+    /// Returns the owners that lack the batch. Those that are `left_out` get it only if the others fail.
     async fn store(
         &self,
         mut batch: Ingest,
+        left_out: &BTreeSet<NodeNumber>,
         check_lease: &(dyn Fn() -> Result<()> + Sync),
-    ) -> Result<()> {
+    ) -> Result<Vec<NodeNumber>> {
         let context = &self.exchange.context;
         let Route {
             bucket, partition, ..
@@ -136,15 +135,15 @@ impl RecordLoad {
         lacking.retain(|owner| !topology.is_removed(*owner));
         let mut stored = BTreeSet::new();
         let mut failure = None;
-        for attempt in 0..ATTEMPTS {
+        let is_absent =
+            |owner: &NodeNumber| left_out.contains(owner) || context.peers.is_down(*owner);
+        for attempt in 1..=ATTEMPTS {
             // In this order, so that the owners refuse a batch that has outlived the lease for long.
             batch.captured = context.replica.clock.now();
             check_lease()?;
             let mut asked = lacking.clone();
-            if attempt == 0 {
-                asked.retain(|owner| {
-                    !self.left_out.lock().contains(owner) && !context.peers.is_down(*owner)
-                });
+            if attempt == 1 {
+                asked.retain(|owner| !is_absent(owner));
             }
             let deliveries = asked
                 .iter()
@@ -166,18 +165,16 @@ impl RecordLoad {
             lacking.retain(|owner| !stored.contains(owner));
             let has_stored = |owner| stored.contains(&owner);
             let has_majority = sets.iter().all(|set| topology.is_met(set, &has_stored));
-            let has_enough = has_majority && (lacking.is_empty() || !needs_all(bucket));
-            if !stored.is_empty() && has_enough {
-                let mut left_out = self.left_out.lock();
-                left_out.retain(|owner| !stored.contains(owner));
-                left_out.extend(lacking);
-                return Ok(());
-            }
-            if attempt > 0
+            let is_hopeless = attempt > 1
                 && lacking
                     .iter()
-                    .all(|owner| self.exchange.is_too_slow(*owner))
-            {
+                    .all(|owner| self.exchange.is_too_slow(*owner));
+            let has_waited =
+                attempt >= ATTEMPTS_FOR_ALL || is_hopeless || lacking.iter().all(is_absent);
+            if !stored.is_empty() && has_majority && has_waited {
+                return Ok(lacking.to_vec());
+            }
+            if is_hopeless {
                 break;
             }
         }
@@ -185,13 +182,5 @@ impl RecordLoad {
             .into_iter()
             .find(|owner| self.exchange.is_too_slow(*owner));
         Err(slow.map(too_slow).or(failure).unwrap_or_else(unavailable))
-    }
-}
-
-/// Whether the reads of a bucket may rely on writes to more than a majority.
-fn needs_all(bucket: &BucketSettings) -> bool {
-    match bucket.w {
-        Level::Count(count) => usize::from(count) > majority(bucket.n.total()),
-        Level::Consistency(level) => level == Consistency::All,
     }
 }

@@ -15,9 +15,8 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::current;
+use ringkeep_ring::Topology;
 use ringkeep_ring::moves::{Report, Stage};
-use ringkeep_ring::shard::ShardId;
-use ringkeep_ring::{Kind, Topology};
 use ringkeep_storage::{Batch, Engine};
 
 /// How often to check for work while the topology stays the same.
@@ -102,17 +101,12 @@ impl Rebalance {
     pub async fn run(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
         let mut seen = Epoch::default();
         let mut rest = Rest::default();
-        let mut loading: Option<Arc<Topology>> = None;
         loop {
             // The counter only knows that requests came since the last look, so look often.
             let _idle = self.context.throttle.is_quiet();
             if let Ok(topology) = current(self.context.source.as_ref()) {
                 self.compare_changed(&topology, seen);
-                if topology.is_loading_any() {
-                    loading = Some(Arc::clone(&topology));
-                } else if let Some(loaded) = loading.take() {
-                    self.compare_loaded(&loaded, &topology);
-                }
+
                 seen = topology.epoch;
                 let failed = std::mem::take(&mut self.progress.lock().failed);
                 if failed || !rest.passes(seen) {
@@ -158,7 +152,6 @@ impl Rebalance {
     /// move, because it counts again only after enough comparisons.
     fn compare_changed(&self, topology: &Topology, seen: Epoch) {
         let me = self.context.replica.number();
-        // The last epoch in which this node became an owner while it was down, without copying.
         let skipped = topology
             .members
             .get(&me)
@@ -173,28 +166,6 @@ impl Rebalance {
                 continue;
             }
             self.compare(topology, partition);
-        }
-    }
-
-    /// A load from the archive leaves no hints. So the owners of its shards count as behind until they have compared.
-    fn compare_loaded(&self, loaded: &Topology, topology: &Topology) {
-        let me = self.context.replica.number();
-        for partition in topology.partition_ids() {
-            for bucket in topology.buckets_in(partition) {
-                let shard = ShardId {
-                    partition,
-                    bucket: bucket.id,
-                };
-                if bucket.kind != Kind::Eventual || !loaded.is_loading(shard) {
-                    continue;
-                }
-                let owners = topology.owners(partition, bucket);
-                if owners.contains(&me) {
-                    for other in owners.into_iter().filter(|other| *other != me) {
-                        self.context.hints.note_missed(other, partition);
-                    }
-                }
-            }
         }
     }
 

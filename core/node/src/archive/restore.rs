@@ -574,10 +574,16 @@ impl<'a> Load<'a> {
                 }),
             }
         }
-        self.records
+        let left_out = self
+            .records
             .add(records, &|| self.loader.check_lease())
             .await
             .map_err(with_slow_link_advice)?;
+        if !left_out.is_empty() {
+            self.writer
+                .propose(TopologyChange::LeaveOut(left_out))
+                .await?;
+        }
         let store = self.loader.store(values.iter().map(Item::byte_len).sum());
         store
             .load_archived(&self.head.buckets, values)

@@ -62,6 +62,7 @@ extensible! {
         waived: (SHARDS_MAX, ()),
         unheard: (MEMBERS_MAX, (), ()),
         losses: (SHARDS_MAX, (), ()),
+        left_out: (MEMBERS_MAX, ()),
     }
     check Topology::validate
 }

@@ -154,6 +154,7 @@ pub(super) fn topology() -> Topology {
             bucket: BucketId(2),
         }]
         .into(),
+        left_out: [NodeNumber(2)].into(),
         emptying: [ShardId {
             partition: PartitionId(2),
             bucket: BucketId(1),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringkeep::{BucketSettings, Consistency, ReadOptions, Replicas, Settings};
+use ringkeep::{BucketSettings, Consistency, Level, ReadOptions, Replicas, Settings};
 use ringkeep_archive::Head;
 use ringkeep_base::PartitionId;
 use ringkeep_base::planted::Bug;
@@ -269,5 +269,57 @@ fn the_status_names_a_link_that_is_too_slow_for_a_record() {
         }
         app.network.set_usual(slow(0));
         app.settle().await;
+    });
+}
+
+#[test]
+fn an_owner_that_has_missed_a_load_never_reports_its_keys_as_absent() {
+    on_all_threads(seeds(6, 60), |seed| {
+        let tune = |settings: &mut Settings| settings.partitions = PARTITIONS.into();
+        Deployment::run_archived(seed, 3, tune, async |app| {
+            app.journal.set_load(Load::Idle);
+            let settings = BucketSettings {
+                r: Level::Count(1),
+                w: Level::Count(3),
+                ..BucketSettings::eventual("all", Replicas::Count(3))
+            };
+            app.oldest().create_bucket(settings).await.unwrap();
+            for number in 0..KEYS {
+                app.oldest()
+                    .bucket("all")
+                    .put(number.to_string(), value(number))
+                    .await
+                    .unwrap();
+            }
+            app.stop(&[0, 1, 2]).await;
+            app.network.set_usual(LinkQuality {
+                delay_per_mb: SECOND,
+                ..LinkQuality::default()
+            });
+            app.add_many(3).await;
+            app.await_head("the takeover", &|head| head.generation == 2)
+                .await;
+            app.env.sleep(SECOND).await;
+            let late = any_replica(app);
+            app.pause_switch(late).begin();
+            app.await_head("the load", &|head| head.restore.is_none())
+                .await;
+            app.pause_switch(late).end();
+            let deadline = app.env.deadline(SECOND * 600);
+            for number in (0..KEYS).rev() {
+                let found = loop {
+                    match app.node(late).bucket("all").get(number.to_string()).await {
+                        Ok(found) => break found,
+                        Err(error) => assert!(!deadline.passed(), "seed {seed}: {error}"),
+                    }
+                    app.env.sleep(SECOND / 10).await;
+                };
+                assert!(
+                    found == Some(value(number).into()),
+                    "seed {seed}: key {number}"
+                );
+            }
+            app.settle().await;
+        });
     });
 }

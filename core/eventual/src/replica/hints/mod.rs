@@ -200,12 +200,6 @@ impl Hints {
         self.added.notify_one();
     }
 
-    /// Like `note_comparison`, but the owner counts as behind until then.
-    pub(crate) fn note_missed(&self, owner: NodeNumber, partition: PartitionId) {
-        self.state.lock().ledger.note_whole(owner, partition, true);
-        self.added.notify_one();
-    }
-
     /// All owners with pending hints.
     #[must_use]
     pub fn owners(&self) -> Vec<NodeNumber> {
