@@ -90,6 +90,12 @@ async fn the_last_replica_is_given_up_only_with_force() {
     assert!(is_reported());
     assert_eq!(node.status().await.unwrap().health, "degraded");
     until_published(&node, "problem_began", "data_lost").await;
+    let export = async || {
+        node.default_bucket()
+            .export(&mut std::io::sink(), &|_| ())
+            .await
+    };
+    assert_eq!(export().await.unwrap_err().kind(), ErrorKind::Corruption);
 
     // The operator has dealt with the loss once everything that is left was repaired.
     node.repair(Some("default"))
@@ -106,6 +112,7 @@ async fn the_last_replica_is_given_up_only_with_force() {
         .await
         .unwrap();
     assert!(!is_reported());
+    export().await.unwrap();
     crate::until_healthy(&node).await;
     until_published(&node, "problem_ended", "data_lost").await;
     cluster.close().await.unwrap();
