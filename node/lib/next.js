@@ -33,8 +33,12 @@ function reported(text) {
   return invalid(text)
 }
 
-function refusal(name) {
-  return reported(`${name} would use the empty store of next build. Await connection() of next/server before it, or give the build RINGKEEP_CONNECT`)
+/** Ends the build. Keyv, or a page, could catch an error and keep its fallback for good. */
+function failBuild(name) {
+  const page = loaded('work-async-storage.external.js')?.workAsyncStorage.getStore()?.route ?? 'a module, or a function such as getStaticProps'
+  const remedy = 'Call it during a request, after connection() of next/server, or give the build RINGKEEP_CONNECT'
+  console.error(invalid(`ringkeep: in ${page}, ${name} would use the empty store of next build. ${remedy}`))
+  process.exit(1)
 }
 
 /**
@@ -54,9 +58,7 @@ async function awaitRequest() {
 
 /** A mirror of the empty store. Its reads cannot wait for a request. */
 function refusingMirror() {
-  const refuse = () => {
-    throw refusal('a mirror')
-  }
+  const refuse = () => failBuild('a mirror')
   const reads = ['get', 'has', 'keys', 'values', 'entries', Symbol.iterator].map((name) => [name, refuse])
   const others = { async sync() {}, close() {}, [Symbol.dispose]() {} }
   return Object.defineProperties({ ...Object.fromEntries(reads), ...others }, { size: { get: refuse }, age: { get: refuse } })
@@ -91,7 +93,7 @@ async function* iterate(promise) {
 
 async function refuseUnlessDeferred(name) {
   const isStatic = await awaitRequest()
-  if (isStatic || !WITHOUT_DATA.includes(name)) throw refusal(name)
+  if (isStatic || !WITHOUT_DATA.includes(name)) failBuild(name)
 }
 
 let renderings

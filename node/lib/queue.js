@@ -23,6 +23,8 @@ const LASTING = ['RINGKEEP_INVALID_ARGUMENT', 'RINGKEEP_NO_SUCH_BUCKET']
 
 /** Returns the native part of a claim. */
 let nativeOf
+/** The jobs whose `release` was called. */
+const released = new WeakSet()
 
 class Queue {
   #bucket
@@ -61,7 +63,7 @@ class Queue {
     const job = await this.#claim(native.bucketClaim, o)
     if (fn === undefined || job === undefined) return job
     const result = await handle(job, fn)
-    if (!nativeOf(job).hasEnded) await job.done()
+    await complete(job)
     return result
   }
 
@@ -121,7 +123,7 @@ class Queue {
       try {
         // No job sees what another has put into an AsyncLocalStorage.
         await new AsyncResource('RingkeepJob').runInAsyncScope(handle, undefined, job, handler)
-        if (!nativeOf(job).hasEnded) await job.done()
+        await complete(job)
       } catch (error) {
         await (async () => onError(error, job))().catch((own) => logFailure(own, job))
       }
@@ -228,6 +230,12 @@ async function handle(job, fn) {
   }
 }
 
+/** Ends a job whose function has returned. If that meant to release it, it is not done. */
+function complete(job) {
+  if (nativeOf(job).hasEnded) return undefined
+  return released.has(job) ? job.fail('its release has failed') : job.done()
+}
+
 /** If this does not arrive, the job returns after its ttl. */
 async function failUnlessEnded(job, error) {
   if (!nativeOf(job).hasEnded) await job.fail(error).catch(() => {})
@@ -288,6 +296,7 @@ class Claim {
   }
 
   async release(o = {}) {
+    released.add(this)
     options.checkNames(o, ['delay'])
     const delay = options.milliseconds('delay', o.delay) ?? 0
     await run((id) => (delay === 0 && this.#isStopped() ? this.#native.stop(id) : this.#native.release(id, delay)))

@@ -172,7 +172,7 @@ def test_next_prerenders_nothing_from_the_store_and_refuses_an_ephemeral_store_t
 @pytest.mark.parametrize(
     "route",
     [
-        "export const dynamic = 'force-static'\nexport const GET = async () => Response.json(await db.count())",
+        "export const dynamic = 'force-static'\nexport const GET = async () => Response.json(await db.count().catch(() => 0))",
         "const { size } = await db.mirror()\nexport const GET = () => Response.json(size)",
     ],
 )
