@@ -42,6 +42,13 @@ async function waits(db, signal) {
 }
 
 describe('queues', () => {
+  test('a_job_whose_release_was_refused_is_not_done', async (t) => {
+    const mail = (await opened(t)).json.queue('mail', { maxAttempts: 1 })
+    await mail.push('hello')
+    await mail.claim({ wait }, (job) => assert.rejects(job.release({ delay: -1 }), InvalidArgumentError))
+    assert.equal((await mail.stats()).dead, 1)
+  })
+
   test('a_function_finishes_its_job_or_gives_it_back', async (t) => {
     const mail = (await opened(t)).json.queue('mail', { backoff: 0 })
     const id = await mail.push({ to: 'ada' })
