@@ -246,3 +246,14 @@ def test_a_worker_raises_if_another_cluster_has_taken_the_address_of_its_own(mon
         db = ringkeep.connect(f"ringkeep://{address}")
     with db, ringkeep.open(listen=address, create=True), pytest.raises(ringkeep.errors.Error, match="connect again"):
         db.queue("mail").work(print)
+
+
+def test_a_job_whose_release_was_refused_is_not_done() -> None:
+    with ringkeep.open() as db:
+        mail = db.queue("mail", max_attempts=1)
+        mail.push("hello")
+        job = mail.claim()
+        assert job is not None
+        with job, pytest.raises(ringkeep.errors.InvalidArgument):
+            job.release(-1)
+        assert mail.stats().dead == 1

@@ -1,5 +1,6 @@
 //! Queues of jobs, and the claim of one job.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -178,6 +179,7 @@ impl Queue {
                 codec,
                 caller,
                 value: PyOnceLock::new(),
+                is_released: AtomicBool::new(false),
                 is_in_loop,
             })
     }
@@ -208,6 +210,8 @@ pub(crate) struct Claim {
     caller: Caller,
     /// Decoded on first use, so that a value that does not fit the codec fails inside `with`.
     value: PyOnceLock<Py<PyAny>>,
+    /// Whether `release` was called. The block then does not complete the job, even if that call was refused.
+    is_released: AtomicBool,
     /// The end of `with` must then not raise, because that would end the worker's loop.
     is_in_loop: bool,
 }
@@ -269,6 +273,7 @@ impl Claim {
     /// Gives the job back, to be claimed again after `delay` seconds. After its last attempt, it is dead.
     #[pyo3(signature = (delay=None), text_signature = "($self, delay=0)")]
     fn release(&self, py: Python<'_>, delay: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
+        self.is_released.store(true, Ordering::Relaxed);
         let delay = options::time("delay", delay)?.unwrap_or_default();
         self.caller
             .run_plain(py, self.handle.end(JobEnd::Release(delay)))
@@ -295,7 +300,9 @@ impl Claim {
         if self.handle.has_ended() {
             return Ok(py.None());
         }
-        let end = if error.is_none() {
+        let end = if error.is_none() && self.is_released.load(Ordering::Relaxed) {
+            JobEnd::Fail("its release has failed".to_owned())
+        } else if error.is_none() {
             JobEnd::Done
         } else if py
             .import("ringkeep._worker")?
