@@ -224,3 +224,15 @@ def test_the_typescript_recipes_run_and_are_strictly_typed(site: Site) -> None:
     (site.folder / "users.mts").write_text(FILES["users.mts"] + "// @ts-expect-error\nvoid (() => users.put('k', { name: 1 }))")
     run(site.folder, *TSC, "users.mts", "visits.test.mts")
     assert run(site.folder, "node", "users.mjs") == "Ada\n"
+
+
+def test_the_javascript_samples_are_strictly_typed(tmp_path: Path) -> None:
+    (tmp_path / "node_modules").symlink_to(TOP / "node/node_modules")
+    folder = tmp_path / "samples"
+    (folder / "node_modules").mkdir(parents=True)
+    (folder / "node_modules/ringkeep").symlink_to(TOP / "node")
+    for document in [TOP / "README.md", TOP / "node/README.md", *(TOP / "docs").rglob("*.md")]:
+        for number, code in enumerate(re.findall(r"^```js\n(.*?)^```", document.read_text(), re.MULTILINE | re.DOTALL)):
+            suffix = "cjs" if "require(" in code else "mjs"
+            (folder / f"{document.parent.name}-{document.stem}-{number}.{suffix}").write_text(code)
+    run(tmp_path, *TSC, "--allowJs", "--checkJs", "--noEmit", *folder.glob("*js"))
