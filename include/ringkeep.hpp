@@ -344,7 +344,7 @@ class Bucket {
     });
   }
   // Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that were already
-  // deleted stay deleted. Returns their number.
+  // deleted stay deleted. Only in strong buckets. Returns their number.
   std::uint64_t delete_queue(std::string_view queue, const Options &options = {}) {
     rk_opts opts = options.raw();
     std::uint64_t out{};

@@ -187,7 +187,7 @@ export class Bucket<V = Buffer> {
   publish(channel: Bytes, value: Input<V>, o?: Pick<ChangeOptions, 'timeout' | 'signal'>): Promise<void>
   /**
    * Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that were already
-   * deleted stay deleted. Returns their number.
+   * deleted stay deleted. Only in strong buckets. Returns their number.
    */
   deleteQueue(queue: Bytes, o?: Pick<ChangeOptions, 'timeout' | 'signal'>): Promise<number>
   /** Counts the keys that have a value. Returns their number. */
@@ -271,6 +271,18 @@ export class Bucket<V = Buffer> {
   /** Explains where a key is stored, what each replica holds, and what reads would return now. */
   explain(key: Bytes, o?: Abortable): Promise<Explanation>
 }
+
+/** The operations of a strong bucket. Give a bucket this type, and the compiler refuses the others. */
+export type StrongBucket<V = Buffer> = Omit<Bucket<V>, 'merge'>
+
+/** The operations of an eventual bucket. Give a bucket this type, and the compiler refuses the others. */
+export type EventualBucket<V = Buffer> = Omit<
+  Bucket<V>,
+  | 'update' | 'transaction' | 'lock' | 'getOrSet' | 'queue'
+  // Start of the strong operations that scripts/generate writes. Do not edit.
+  | 'incr' | 'append' | 'touch' | 'rateLimit' | 'deleteQueue'
+  // End of the generated strong operations.
+>
 
 /** The record of a key on one replica. */
 export interface HeldRecord {
@@ -452,11 +464,11 @@ export function connect(uri?: string | string[], o?: ConnectOptions): Promise<Cl
  * is an error. `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one. All processes that
  * give the same one share a node.
  *
- * With `RINGKEEP_EPHEMERAL`, it resolves once the replica is ready, so that an old one may stop, unless `wait` is false.
+ * With `RINGKEEP_EPHEMERAL`, it resolves once the replica is ready, so that an old one may stop, unless `waitForReady` is false.
  * It fails if the name in the seeds does not list this process for a minute. If the application has no listener for
  * SIGTERM or SIGINT, that signal makes the node hand over its data, and ends the process.
  */
-export function fromEnv(path?: string | URL, o?: Abortable & { wait?: boolean }): Promise<Node | Client>
+export function fromEnv(path?: string | URL, o?: Abortable & { waitForReady?: boolean }): Promise<Node | Client>
 
 export type LogLevel = 'error' | 'warn' | 'info' | 'debug'
 

@@ -1,7 +1,7 @@
 // Makes each call an OpenTelemetry span, by the conventions for databases. Needs the package `@opentelemetry/api`.
 
 import type { TracerProvider } from '@opentelemetry/api'
-import type { Bucket } from './index.js'
+import type { EventualBucket, StrongBucket } from './index.js'
 
 export interface TraceOptions {
   /** Replaces the global provider. */
@@ -14,4 +14,4 @@ export interface TraceOptions {
  * Returns a view of a store or a bucket, in which each call is a span under the active one:
  * `const db = traced(await fromEnv())`. Its buckets, locks, queues and jobs have spans, too.
  */
-export function traced<B extends Bucket<any>>(store: B, o?: TraceOptions): B
+export function traced<B extends StrongBucket<any> | EventualBucket<any>>(store: B, o?: TraceOptions): B

@@ -29,6 +29,9 @@ class Operation:
         given = dict(given)
         self.name, self.about, self.returns = name, given.pop("about"), given.pop("returns", "")
         self.writes, self.by_hand = given.pop("writes", False), given.pop("by_hand", False)
+        self.strong = given.pop("strong", False)
+        if self.strong:
+            self.about += " Only in strong buckets."
         self.cpp_name = given.pop("cpp_name", name)
         self.node_options = given.pop("node_options", [])
         self.arguments = []

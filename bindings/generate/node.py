@@ -152,7 +152,10 @@ def files() -> Files:
     return {
         "bindings/node/src/operations.rs": rust_file(about, IMPORTS, *map(native, OPERATIONS)),
         "node/index.js": {"imports": names, "exports": names},
-        "node/index.d.ts": {"operations": lines(*map(declaration, METHODS))},
+        "node/index.d.ts": {
+            "operations": lines(*map(declaration, METHODS)),
+            "strong operations": " ".join(f"| '{camel(operation.name)}'" for operation in METHODS if operation.strong),
+        },
         "node/lib/bucket.js": {"operations": "\n\n".join(map(method, METHODS))},
         "node/lib/errors.js": {"errors": "\n\n".join(map(error_class, ERRORS.values())), "names": names},
         "node/lib/errors.d.ts": {"errors": lines(*map(error_declaration, ERRORS.values()))},

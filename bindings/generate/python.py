@@ -167,16 +167,23 @@ def bucket_classes() -> str:
     ])
 
 
+def stub(operation: Operation) -> str:
+    return re.sub(r"\bT\b", "_T", definition(operation, "def"))
+
+
 def files() -> Files:
     methods = lines("#[pymethods]\nimpl Bucket {", indent("\n\n".join(map(native, METHODS))), "}")
     names = sorted(f'"{name}"' for name in ["Error", *(error.name for error in ERRORS.values())])
     admin = (ROOT / "python/ringkeep/_admin.py").read_text(encoding="utf-8")
     records = [record_class(operation) for operation in METHODS if operation.result.fields]
-    stubs = re.sub(r"\bT\b", "_T", lines(*(definition(operation, "def") for operation in METHODS)))
+    sections = {
+        "operations": [operation for operation in METHODS if not operation.strong],
+        "strong operations": [operation for operation in METHODS if operation.strong],
+    }
     return {
         "bindings/python/src/operations.rs": rust_file("The regular methods of a bucket.", IMPORTS, methods),
-        "python/ringkeep/_ringkeep.pyi": {"operations": stubs},
-        "python/ringkeep/aio.py": {"operations": "\n\n".join(map(coroutine, METHODS))},
+        "python/ringkeep/_ringkeep.pyi": {name: lines(*map(stub, some)) for name, some in sections.items()},
+        "python/ringkeep/aio.py": {name: "\n\n".join(map(coroutine, some)) for name, some in sections.items()},
         "python/ringkeep/_admin.py": {"settings": bucket_classes(), "twin of ClusterAdmin": async_admin(admin)},
         "python/ringkeep/_types.py": {"types": "\n\n\n".join([*map(settings_class, GROUPS), *records])},
         "python/ringkeep/errors.py": {

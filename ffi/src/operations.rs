@@ -388,7 +388,8 @@ unsafe fn publish_operation(
 }
 
 /// Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
-/// were already deleted stay deleted. *out gets their number. out may be NULL. Options: timeout_ms.
+/// were already deleted stay deleted. Only in strong buckets. *out gets their number. out may be NULL.
+/// Options: timeout_ms.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_delete_queue(
     b: *mut rk_bucket,

@@ -27,12 +27,6 @@ const needsEmptyStore = (variables) => isBuild(variables) && !variables.RINGKEEP
 /** The exports of a module that Next.js has loaded. */
 const loaded = (name) => require.cache[Object.keys(require.cache).find((file) => file.endsWith(name))]?.exports
 
-/** The error is also printed, because a page that catches it would keep its fallback for good. */
-function reported(text) {
-  console.error(`ringkeep: ${text}`)
-  return invalid(text)
-}
-
 /** Ends the build. Keyv, or a page, could catch an error and keep its fallback for good. */
 function failBuild(name) {
   const page = loaded('work-async-storage.external.js')?.workAsyncStorage.getStore()?.route ?? 'a module, or a function such as getStaticProps'
@@ -110,7 +104,10 @@ let hasWarned = false
 function checkMirrorRead(page) {
   if (!page?.type.startsWith('prerender') || page.phase === 'after') return
   if (page.type !== 'prerender-legacy') {
-    throw reported('Next.js would cache this read of a mirror. Await connection() of next/server before it')
+    const text = 'Next.js would cache this read of a mirror. Await connection() of next/server before it'
+    // A page that catches the error would keep its fallback for good.
+    console.error(`ringkeep: ${text}`)
+    throw invalid(text)
   }
   // The page may be meant to be static, or turn out to be dynamic.
   if (hasWarned || page.revalidate < NEVER) return

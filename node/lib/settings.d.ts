@@ -130,7 +130,7 @@ export interface Settings {
    * Lets `from_env` wait until an ephemeral member is ready, which holds a deployment back until an old replica may
    * stop. Without it, a probe must wait for `ready`.
    */
-  wait?: boolean | undefined
+  wait_for_ready?: boolean | undefined
   /**
    * Name of the cluster. Nodes and clients with another name are rejected, so that a wrong address does not mix two
    * clusters. Without it, none are.

@@ -150,7 +150,7 @@ async function connect(uri = URI_DEFAULT, o = {}) {
 }
 
 async function fromEnv(path, o = {}) {
-  checkNames(o, ['wait', 'signal'])
+  checkNames(o, ['waitForReady', 'signal'])
   const directory = path === undefined ? undefined : pathText(path)
   // A test may have replaced `process.env` by an object with values of any type.
   const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
@@ -160,7 +160,7 @@ async function fromEnv(path, o = {}) {
     return open()
   }
   if (isEphemeral() && !variables.RINGKEEP_CONNECT) next.checkEarlyStart()
-  if (o.wait !== undefined) variables.RINGKEEP_WAIT = String(o.wait)
+  if (o.waitForReady !== undefined) variables.RINGKEEP_WAIT_FOR_READY = String(o.waitForReady)
   if (addon.wouldSaveAtClose(directory, variables)) prepare()
   return next.patiently(() => run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient))
 }

@@ -104,7 +104,7 @@ describe('a replica', { concurrency: true }, () => {
 
   test('the_wait_can_be_aborted_or_turned_off', async (t) => {
     const script = `fromEnv('data', { signal: AbortSignal.timeout(1000) })
-      .catch(() => fromEnv('data', { wait: false })).then((db) => db.close())`
+      .catch(() => fromEnv('data', { waitForReady: false })).then((db) => db.close())`
     const replica = await start(t, script, { RINGKEEP_SEEDS: '127.0.0.1:1' })
     assert.deepEqual(await replica.ended, [0, null])
   })

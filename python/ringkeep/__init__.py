@@ -69,6 +69,10 @@ if TYPE_CHECKING:
     from ._events import ClusterEvent
     from ._log import log_to
     from ._mapping import BucketMapping
+    from ._ringkeep import EventualBucket, StrongBucket
+else:
+    # Only the cluster knows the kind of a bucket, so one class serves both.
+    EventualBucket = StrongBucket = Bucket
 
 __all__ = [
     "Bucket",
@@ -88,6 +92,7 @@ __all__ = [
     "DeadJob",
     "Durability",
     "Entry",
+    "EventualBucket",
     "Explanation",
     "Feed",
     "HeldRecord",
@@ -109,6 +114,7 @@ __all__ = [
     "Scan",
     "Status",
     "Store",
+    "StrongBucket",
     "Task",
     "TlsConfig",
     "Transaction",
@@ -208,7 +214,7 @@ def connect(
     return _ringkeep.connect_client(uris(uri), client_options(options))
 
 
-def from_env(path: PathLike | None = None, *, wait: bool = True) -> Node | Client:
+def from_env(path: PathLike | None = None, *, wait_for_ready: bool = True) -> Node | Client:
     """Opens the store that the environment variables `RINGKEEP_*` describe.
 
     Without any, it is a single node. With `RINGKEEP_SEEDS` it is a member that listens on port 7400, and with
@@ -218,13 +224,13 @@ def from_env(path: PathLike | None = None, *, wait: bool = True) -> Node | Clien
     `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one. All processes that give the
     same one share a node. A forked child attaches at its first call.
 
-    With `RINGKEEP_EPHEMERAL`, it returns once the replica is ready, so that an old one may stop, unless `wait` is
+    With `RINGKEEP_EPHEMERAL`, it returns once the replica is ready, so that an old one may stop, unless `wait_for_ready` is
     false. It raises InvalidArgument if the name in the seeds does not list this process for a minute. If the
     application has no handler for SIGTERM, that signal raises SystemExit, and the node hands over its data.
     """
     from ._settings import environment
 
-    return _ringkeep.open_from_env(*environment(path, wait))
+    return _ringkeep.open_from_env(*environment(path, wait_for_ready))
 
 
 _LAZY_IMPORTS = {

@@ -6,7 +6,7 @@ from collections.abc import ItemsView, Iterable, Iterator, MutableMapping, Value
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from ._ringkeep import Bucket
+from . import EventualBucket, StrongBucket
 from .errors import ConditionFailed, InvalidArgument
 
 _T = TypeVar("_T")
@@ -21,7 +21,7 @@ class BucketMapping(MutableMapping[str, _T]):
     write, and another writer may come in between.
     """
 
-    def __init__(self, bucket: Bucket[_T]) -> None:
+    def __init__(self, bucket: StrongBucket[_T] | EventualBucket[_T]) -> None:
         self._bucket = bucket
         self._popped = ""
 

@@ -40,11 +40,11 @@ def node_settings(arguments: dict[str, Any], defaults: Mapping[str, Any] | None)
     return None if path is None else path_text(path), to_json(settings)
 
 
-def environment(path: Any, wait: bool) -> tuple[str | None, list[tuple[str, str]]]:
+def environment(path: Any, wait_for_ready: bool) -> tuple[str | None, list[tuple[str, str]]]:
     """Returns the path and the variables of `from_env`."""
     variables = dict(os.environ)
-    if not wait:
-        variables["RINGKEEP_WAIT"] = "false"
+    if not wait_for_ready:
+        variables["RINGKEEP_WAIT_FOR_READY"] = "false"
     return None if path is None else path_text(path), list(variables.items())
 
 

@@ -220,8 +220,8 @@ class Settings(TypedDict, total=False):
       shorter time restores the replicas sooner, but copies data after each long pause.
     - `probation_ms`: How long a new ephemeral member runs before it owns data and votes. A release that crashes
       within this time does no harm. A longer time also delays the replacement of a dead member.
-    - `wait`: Lets `from_env` wait until an ephemeral member is ready, which holds a deployment back until an
-      old replica may stop. Without it, a probe must wait for `ready`.
+    - `wait_for_ready`: Lets `from_env` wait until an ephemeral member is ready, which holds a deployment back
+      until an old replica may stop. Without it, a probe must wait for `ready`.
     - `n`: Replicas of the default bucket. With three, a majority survives the loss of one. More replicas
       survive more failures, and need more disk space and traffic.
     - `kind`: Kind of the default bucket: `strong` or `eventual`. Only used when the cluster is created. Strong
@@ -256,7 +256,7 @@ class Settings(TypedDict, total=False):
     expect: int
     remove_after_ms: int
     probation_ms: int
-    wait: bool
+    wait_for_ready: bool
     n: int
     kind: BucketKind
     archive_secret: str

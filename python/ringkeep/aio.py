@@ -46,8 +46,8 @@ from ._watch import Feed, Mirror, OpeningFeed
 from .errors import Error
 
 __all__ = [
-    "Bucket", "Claim", "Client", "ClusterAdmin", "Feed", "Lock", "Mirror", "Node", "Opening", "OpeningFeed",
-    "Queue", "Scan", "Store", "Task", "Transaction", "connect", "from_env", "open",
+    "Bucket", "Claim", "Client", "ClusterAdmin", "EventualBucket", "Feed", "Lock", "Mirror", "Node", "Opening",
+    "OpeningFeed", "Queue", "Scan", "Store", "StrongBucket", "Task", "Transaction", "connect", "from_env", "open",
 ]
 
 T = TypeVar("T")
@@ -55,8 +55,8 @@ R = TypeVar("R")
 K = TypeVar("K", bound=Key)
 
 
-class Bucket(Generic[T]):
-    """A named keyspace. See `ringkeep.Bucket` for details of the methods."""
+class _CommonBucket(Generic[T]):
+    """The operations of both kinds of bucket."""
 
     __slots__ = ("__weakref__", "_native")
 
@@ -110,6 +110,117 @@ class Bucket(Generic[T]):
             raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
+    async def publish(self, channel: Key, value: T | Value, /, *, timeout: Seconds | None = None) -> None:
+        """Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored."""
+        outcome = self._native.publish(channel, value, timeout=timeout)
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+
+    async def count(self, *, prefix: Key = b"") -> int:
+        """Counts the keys that have a value. Returns their number."""
+        outcome = self._native.count(prefix=prefix)
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+
+    async def clear(self, *, prefix: Key = b"") -> int:
+        """Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted.
+        Returns their number.
+        """
+        outcome = self._native.clear(prefix=prefix)
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+    # End of the generated operations.
+
+    def watch(
+        self, key: Key | None = None, /, *, prefix: Key | None = None, timeout: Seconds | None = None
+    ) -> OpeningFeed[Change[T]]:
+        """Follows a key, or all keys with a prefix: yields the present values, and then the changes.
+
+        Use it with `async for` or `async with`, or await it. A key never goes back to an older state, but states
+        in between may be skipped. If the cluster is away for `timeout` seconds, a step raises a retryable error,
+        and the watch can go on.
+        """
+        return OpeningFeed(lambda: self._native.watch(key, prefix=prefix, timeout=timeout))
+
+    def subscribe(self, channel: Key, /) -> OpeningFeed[Message[T]]:
+        """Yields the messages of a channel, at most once, and in the order of each publisher.
+
+        Use it with `async for` or `async with`, or await it. Messages arrive from that moment on.
+        """
+        return OpeningFeed(lambda: self._native.subscribe(channel))
+
+    def mirror(
+        self,
+        *,
+        prefix: Key = b"",
+        max_age: Seconds | None = None,
+        max_bytes: int | None = None,
+        timeout: Seconds | None = None,
+    ) -> Opening[Mirror[T]]:
+        """Opens a read-only mapping in memory with all keys of a prefix, which stays current.
+
+        Await it, or use it with `async with`. While the cluster is away, it has old values; beyond `max_age`
+        seconds, reads raise QuorumUnavailable. It fails if it needs more than `max_bytes`, by default 64 MiB.
+        """
+        return Opening(
+            Mirror, lambda: self._native.mirror(prefix=prefix, max_age=max_age, max_bytes=max_bytes, timeout=timeout)
+        )
+
+    async def get_many(self, keys: Iterable[K], /, **options: Unpack[ReadOptions]) -> dict[K, T]:
+        """Returns the values of all keys that exist. Raises PartialFailure with the keys that failed."""
+        return await settled(self._native.get_many(keys, **options))
+
+    async def put_many(
+        self,
+        items: Mapping[K, T | Value] | Iterable[tuple[Key, T | Value]] | AsyncIterable[tuple[Key, T | Value]],
+        /,
+        **options: Unpack[WriteOptions],
+    ) -> None:
+        """Stores any number of values, from a mapping or an iterable of pairs, which may be asynchronous.
+
+        It reads a generator step by step, so the items may exceed the memory. If some items fail, it stores the
+        others and raises PartialFailure. After 1,000 failures it reads no more.
+        """
+        puts = self._native._puts(**options)
+
+        if isinstance(items, AsyncIterable):
+            async for item in items:
+                if puts.read((item,)):
+                    await settled(puts.store(last=False))
+        else:
+            pairs = iter(items.items() if hasattr(items, "items") else items)
+            while puts.read(pairs):
+                await settled(puts.store(last=False))
+        await settled(puts.store(last=True))
+
+    def scan(
+        self,
+        *,
+        prefix: Key = b"",
+        start: Key = b"",
+        end: Key = b"",
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> Scan[T]:
+        """Returns keys and values in key order, as a stream. This is not a snapshot."""
+        return Scan(self._native.scan(prefix=prefix, start=start, end=end, limit=limit, **options))
+
+    async def explain(self, key: Key, /) -> Explanation:
+        """Explains where a key is stored, what each replica holds, and what reads would return now."""
+        return await settled(self._native.explain(key))
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        async with self.scan() as scan:
+            async for key, _ in scan:
+                yield key
+
+    def __repr__(self) -> str:
+        return f"<ringkeep.aio.{type(self).__name__} {self.name!r}>"
+
+
+class StrongBucket(_CommonBucket[T]):
+    """The operations of a strong bucket. With this annotation, a type checker refuses the others."""
+
+    __slots__ = ()
+
+    # Start of the strong operations that scripts/generate writes. Do not edit.
     async def incr(
         self,
         key: Key,
@@ -191,49 +302,13 @@ class Bucket(Generic[T]):
             raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
-    async def publish(self, channel: Key, value: T | Value, /, *, timeout: Seconds | None = None) -> None:
-        """Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored."""
-        outcome = self._native.publish(channel, value, timeout=timeout)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
-
     async def delete_queue(self, queue: Key, /, *, timeout: Seconds | None = None) -> int:
         """Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
-        were already deleted stay deleted. Returns their number.
+        were already deleted stay deleted. Only in strong buckets. Returns their number.
         """
         outcome = self._native.delete_queue(queue, timeout=timeout)
         return await end(outcome) if isinstance(outcome, Pending) else outcome
-
-    async def count(self, *, prefix: Key = b"") -> int:
-        """Counts the keys that have a value. Returns their number."""
-        outcome = self._native.count(prefix=prefix)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
-
-    async def clear(self, *, prefix: Key = b"") -> int:
-        """Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted.
-        Returns their number.
-        """
-        outcome = self._native.clear(prefix=prefix)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
-    # End of the generated operations.
-
-    async def merge(
-        self,
-        key: Key,
-        fn: Callable[[Sequence[T]], T | Value | None | Awaitable[T | Value | None]],
-        /,
-        **options: Unpack[WriteOptions],
-    ) -> T | None:
-        """Reads all live siblings, merges them with `fn`, and stores the result.
-
-        `fn` may be async. If it returns None, the key is deleted. If it raises, nothing changes. For eventual
-        buckets; strong ones have `update`.
-        """
-        key = frozen_key(key)
-        entry = await settled(self._native._read_to_merge(key, **options))
-        value = fn(entry.siblings)
-        if isawaitable(value):
-            value = await value
-        return await settled(self._native._write_merged(key, entry, finished(value), **options))
+    # End of the generated strong operations.
 
     async def update(
         self,
@@ -345,91 +420,36 @@ class Bucket(Generic[T]):
         """
         return Queue(self._native.queue(name, max_attempts=max_attempts, backoff=backoff))
 
-    def watch(
-        self, key: Key | None = None, /, *, prefix: Key | None = None, timeout: Seconds | None = None
-    ) -> OpeningFeed[Change[T]]:
-        """Follows a key, or all keys with a prefix: yields the present values, and then the changes.
 
-        Use it with `async for` or `async with`, or await it. A key never goes back to an older state, but states
-        in between may be skipped. If the cluster is away for `timeout` seconds, a step raises a retryable error,
-        and the watch can go on.
-        """
-        return OpeningFeed(lambda: self._native.watch(key, prefix=prefix, timeout=timeout))
+class EventualBucket(_CommonBucket[T]):
+    """The operations of an eventual bucket. With this annotation, a type checker refuses the others."""
 
-    def subscribe(self, channel: Key, /) -> OpeningFeed[Message[T]]:
-        """Yields the messages of a channel, at most once, and in the order of each publisher.
+    __slots__ = ()
 
-        Use it with `async for` or `async with`, or await it. Messages arrive from that moment on.
-        """
-        return OpeningFeed(lambda: self._native.subscribe(channel))
-
-    def mirror(
+    async def merge(
         self,
-        *,
-        prefix: Key = b"",
-        max_age: Seconds | None = None,
-        max_bytes: int | None = None,
-        timeout: Seconds | None = None,
-    ) -> Opening[Mirror[T]]:
-        """Opens a read-only mapping in memory with all keys of a prefix, which stays current.
-
-        Await it, or use it with `async with`. While the cluster is away, it has old values; beyond `max_age`
-        seconds, reads raise QuorumUnavailable. It fails if it needs more than `max_bytes`, by default 64 MiB.
-        """
-        return Opening(
-            Mirror, lambda: self._native.mirror(prefix=prefix, max_age=max_age, max_bytes=max_bytes, timeout=timeout)
-        )
-
-    async def get_many(self, keys: Iterable[K], /, **options: Unpack[ReadOptions]) -> dict[K, T]:
-        """Returns the values of all keys that exist. Raises PartialFailure with the keys that failed."""
-        return await settled(self._native.get_many(keys, **options))
-
-    async def put_many(
-        self,
-        items: Mapping[K, T | Value] | Iterable[tuple[Key, T | Value]] | AsyncIterable[tuple[Key, T | Value]],
+        key: Key,
+        fn: Callable[[Sequence[T]], T | Value | None | Awaitable[T | Value | None]],
         /,
         **options: Unpack[WriteOptions],
-    ) -> None:
-        """Stores any number of values, from a mapping or an iterable of pairs, which may be asynchronous.
+    ) -> T | None:
+        """Reads all live siblings, merges them with `fn`, and stores the result.
 
-        It reads a generator step by step, so the items may exceed the memory. If some items fail, it stores the
-        others and raises PartialFailure. After 1,000 failures it reads no more.
+        `fn` may be async. If it returns None, the key is deleted. If it raises, nothing changes. For eventual
+        buckets; strong ones have `update`.
         """
-        puts = self._native._puts(**options)
+        key = frozen_key(key)
+        entry = await settled(self._native._read_to_merge(key, **options))
+        value = fn(entry.siblings)
+        if isawaitable(value):
+            value = await value
+        return await settled(self._native._write_merged(key, entry, finished(value), **options))
 
-        if isinstance(items, AsyncIterable):
-            async for item in items:
-                if puts.read((item,)):
-                    await settled(puts.store(last=False))
-        else:
-            pairs = iter(items.items() if hasattr(items, "items") else items)
-            while puts.read(pairs):
-                await settled(puts.store(last=False))
-        await settled(puts.store(last=True))
 
-    def scan(
-        self,
-        *,
-        prefix: Key = b"",
-        start: Key = b"",
-        end: Key = b"",
-        limit: int | None = None,
-        **options: Unpack[ReadOptions],
-    ) -> Scan[T]:
-        """Returns keys and values in key order, as a stream. This is not a snapshot."""
-        return Scan(self._native.scan(prefix=prefix, start=start, end=end, limit=limit, **options))
+class Bucket(StrongBucket[T], EventualBucket[T]):
+    """A named keyspace. See `ringkeep.Bucket` for details of the methods."""
 
-    async def explain(self, key: Key, /) -> Explanation:
-        """Explains where a key is stored, what each replica holds, and what reads would return now."""
-        return await settled(self._native.explain(key))
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        async with self.scan() as scan:
-            async for key, _ in scan:
-                yield key
-
-    def __repr__(self) -> str:
-        return f"<ringkeep.aio.{type(self).__name__} {self.name!r}>"
+    __slots__ = ()
 
 
 class Scan(Generic[T]):
@@ -633,9 +653,9 @@ def connect(
     return Opening(Client, lambda: _ringkeep.connect_client(uris(uri), client_options(options), is_async=True))
 
 
-def from_env(path: PathLike | None = None, *, wait: bool = True) -> Opening[Node | Client]:
+def from_env(path: PathLike | None = None, *, wait_for_ready: bool = True) -> Opening[Node | Client]:
     """Opens a store like `ringkeep.from_env`. Await the result, or use it with `async with`."""
     return Opening(
         lambda store: Client(store) if isinstance(store, _ringkeep.Client) else Node(store),
-        lambda: _ringkeep.open_from_env(*environment(path, wait), is_async=True),
+        lambda: _ringkeep.open_from_env(*environment(path, wait_for_ready), is_async=True),
     )

@@ -30,13 +30,13 @@ from opentelemetry.trace import (
 )
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from . import Bucket, __version__, _worker, aio
+from . import Bucket, EventualBucket, StrongBucket, __version__, _worker, aio
 from ._types import Key, Seconds
 from .errors import Error
 
 __all__ = ["traced"]
 
-B = TypeVar("B", bound=Bucket[Any] | aio.Bucket[Any])
+B = TypeVar("B", bound=StrongBucket[Any] | EventualBucket[Any] | aio.StrongBucket[Any] | aio.EventualBucket[Any])
 
 #: These methods have no span. All other public ones do, so a new operation needs no change here.
 _UNTRACED = {"check", "close", "metrics", "ready"}

@@ -343,7 +343,7 @@ def test_sigterm_ends_the_wait_and_the_membership(platform: Platform) -> None:
 
 
 def test_an_option_turns_the_wait_off(platform: Platform) -> None:
-    process = platform.start("-c", "import ringkeep; ringkeep.from_env(wait=False)", seeds="127.0.0.1:1")
+    process = platform.start("-c", "import ringkeep; ringkeep.from_env(wait_for_ready=False)", seeds="127.0.0.1:1")
     assert process.wait(TIMEOUT) == 0
 
 

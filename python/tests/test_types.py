@@ -25,6 +25,12 @@ with ringkeep.open("data", listen="127.0.0.1:0", create=True, n=1) as db:
     stock = db.bucket("stock", codec="json")
     left: int = stock.incr("apples", -1, timeout=2)
     stock.put("pears", 3, if_absent=True)
+    seats: ringkeep.StrongBucket[bytes] = db.bucket("seats")
+    seats.incr("free")
+    seats.merge("free", max)  # type: ignore[attr-defined]
+    carts: ringkeep.EventualBucket[str] = db.bucket("carts", codec="utf8")
+    carts.merge("k", ",".join)
+    carts.incr("k")  # type: ignore[attr-defined]
     moved: str = db.transaction(lambda transaction: str(transaction.get("a", b"")))
     again: str | None = db.transaction(lambda transaction: "moved", retry="request")
     with db.lock("job", ttl=30) as lock:
@@ -48,6 +54,8 @@ async def main() -> None:
     async with aio.open() as db:
         found: bytes | None = await db.get("k")
         traced_node: aio.Node = traced(db)
+        drafts: aio.EventualBucket[bytes] = db.bucket("drafts")
+        drafts.lock("k")  # type: ignore[attr-defined]
         async for key, name in db.bucket("names", codec="utf8").scan(prefix="a"):
             joined: str = key.decode() + name
 
@@ -73,7 +81,8 @@ def check(directory: Path, *arguments: str) -> None:
 def test_the_stubs_agree_with_the_module(tmp_path: Path) -> None:
     # Runs in another directory, to check the installed package instead of the sources next to it.
     # `typing` adds this method to generic named tuples, and names its parameter otherwise than typeshed does.
-    (tmp_path / "allowed").write_text(r"(ringkeep\._types\.\w+\.__class_getitem__)?")
+    # The kinds of bucket differ only for type checkers.
+    (tmp_path / "allowed").write_text(r"(ringkeep\._types\.\w+\.__class_getitem__|ringkeep\.(Strong|Eventual)Bucket.*)?")
     options = ["--mypy-config-file", str(PYTHON / "pyproject.toml"), "--allowlist", str(tmp_path / "allowed")]
     check(tmp_path, "mypy.stubtest", "ringkeep", *options)
 

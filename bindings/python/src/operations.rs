@@ -166,7 +166,7 @@ impl Bucket {
     }
 
     /// Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
-    /// were already deleted stay deleted. Returns their number.
+    /// were already deleted stay deleted. Only in strong buckets. Returns their number.
     #[pyo3(signature = (queue, /, *, timeout=None))]
     pub(crate) fn delete_queue(
         &self,

@@ -41,7 +41,7 @@ pub enum Operation {
     /// Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored.
     Publish { channel: Bytes, value: Bytes, options: WriteOptions },
     /// Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
-    /// were already deleted stay deleted.
+    /// were already deleted stay deleted. Only in strong buckets.
     DeleteQueue { queue: Bytes, options: WriteOptions },
     /// Counts the keys that have a value.
     Count { options: ScanOptions },

@@ -6,10 +6,12 @@ import {
   ConditionFailedError,
   ConflictError,
   Context,
+  type EventualBucket,
   Node,
   QuorumUnavailableError,
   RingkeepError,
   Store,
+  type StrongBucket,
   TestCluster,
   TimeoutError,
   connect,
@@ -70,6 +72,14 @@ async function typed(db: Store): Promise<void> {
   // @ts-expect-error a utf8 bucket takes strings
   await texts.put('k', Buffer.alloc(1))
   db.bucket('raw', { resolve: (siblings) => siblings[0] ?? Buffer.alloc(0) })
+  const seats: StrongBucket = db.bucket('seats')
+  await seats.incr('free')
+  // @ts-expect-error Only eventual buckets have siblings.
+  await seats.merge('free', () => '')
+  const drafts: EventualBucket<string> = db.bucket('drafts', { codec: 'utf8' })
+  await drafts.merge('k', (siblings) => siblings.join())
+  // @ts-expect-error Only strong buckets have counters.
+  await drafts.incr('k')
   // @ts-expect-error there is no such option
   await db.get('k', { w: 2 })
 }
