@@ -14,6 +14,7 @@ use ringkeep::Node;
 use ringkeep_base::Env;
 use ringkeep_base::env::SystemClock;
 use ringkeep_base::settings::Durability;
+use ringkeep_node::internal;
 use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_simulation::clock::Stopwatch;
 use ringkeep_simulation::cluster::{Cluster, Plan};
@@ -99,7 +100,7 @@ async fn measure(nodes: u32, env: &Env) {
         nodes,
     };
     let seconds = ring
-        .until(|node| node.members_absent_and_down() == Some((0, 0)))
+        .until(|node| internal::members_absent_and_down(node) == Some((0, 0)))
         .await;
     println!("{nodes} nodes have heard of each other after {seconds:.1} s");
     env.sleep(AFTERMATH * 2).await;
@@ -125,12 +126,13 @@ async fn measure(nodes: u32, env: &Env) {
     let joined = async { ring.cluster.start(nodes).await.unwrap() };
     let has_joined = |node: &Node| {
         let topology = node.topology().unwrap();
-        topology.members.len() > nodes as usize && !topology.is_moving()
+        topology.members.len() > nodes as usize && !topology.move_plan().is_moving()
     };
     ring.change("join", &rest, joined, has_joined).await;
 
     let fail = async |fault: Fault| ring.cluster.apply(&fault);
-    let down = |count| move |node: &Node| node.members_absent_and_down() == Some((count, count));
+    let down =
+        |count| move |node: &Node| internal::members_absent_and_down(node) == Some((count, count));
     ring.change("pause", &rest, fail(Fault::Pause { node: nodes }), down(1))
         .await;
     ring.change(

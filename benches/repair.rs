@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ringkeep::{Env, Node};
 use ringkeep_base::ids::{Time, TraceId};
+use ringkeep_node::internal;
 use ringkeep_testing::{Cluster, ClusterOptions, stranger};
 use ringkeep_wire::{Limits, Request, Response, Route, TcpTransport};
 
@@ -162,7 +163,9 @@ impl Ring {
             self.slip(1, from..from + differing).await;
             from += differing;
             let began = Instant::now();
-            let done = self.cluster.node(0).unwrap().repair_now().await.unwrap();
+            let done = internal::repair_now(&self.cluster.node(0).unwrap())
+                .await
+                .unwrap();
             let ms = began.elapsed().as_millis();
             let moved = done.pulled + done.pushed;
             let each = done.bytes.checked_div(differing).unwrap_or_default();
@@ -193,9 +196,14 @@ impl Ring {
         let from = self.keys * 2;
         self.slip(1, from..from + self.keys / 5).await;
         let began = Instant::now();
-        let repaired = paced::ask(&repairing, PER_SECOND, request, nodes[0].repair_now())
-            .await
-            .unwrap();
+        let repaired = paced::ask(
+            &repairing,
+            PER_SECOND,
+            request,
+            internal::repair_now(&nodes[0]),
+        )
+        .await
+        .unwrap();
         let took = began.elapsed().as_secs_f64();
         paced::ask(&quiet, PER_SECOND, request, tokio::time::sleep(length)).await;
         let moved = repaired.pulled + repaired.pushed;

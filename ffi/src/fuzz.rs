@@ -22,7 +22,8 @@ use crate::entry::{rk_entry, rk_entry_context, rk_entry_free, rk_receipt, rk_rec
 use crate::feed::{
     rk_feed, rk_feed_close, rk_feed_free, rk_feed_next, rk_feed_next_async, rk_subscribe, rk_watch,
 };
-use crate::guard::{empty, size_of_u32};
+use crate::guard::empty;
+use crate::input::size_of_u32;
 use crate::lock::{rk_lock, rk_lock_check, rk_lock_free, rk_lock_handle, rk_lock_release};
 use crate::mirror::{rk_mirror, rk_mirror_free, rk_mirror_get, rk_mirror_handle, rk_mirror_keys};
 use crate::operations::{

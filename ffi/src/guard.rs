@@ -5,6 +5,7 @@ use std::any::Any;
 use std::ffi::c_char;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::input::size_of_u32;
 use ringkeep_surface::{Detail, Error, ErrorKind, Result, errors};
 
 use crate::entry::rk_entry;
@@ -95,10 +96,6 @@ pub(crate) fn empty() -> rk_error {
         found: std::ptr::null_mut(),
         request: [0; 72],
     }
-}
-
-pub(crate) fn size_of_u32<T>() -> u32 {
-    u32::try_from(size_of::<T>()).unwrap_or(u32::MAX)
 }
 
 fn fill(into: &mut rk_error, error: &Error) -> rk_status {

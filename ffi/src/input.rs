@@ -8,7 +8,6 @@ use ringkeep_surface::{
     CallOptions, Consistency, Error, ReadOptions, Result, ScanOptions, WriteOptions, options,
 };
 
-use crate::guard::size_of_u32;
 use crate::types::{rk_bytes, rk_opts, rk_range};
 
 /// The consistency levels in the order of the header's constants, from RK_ONE = 1.
@@ -345,4 +344,8 @@ pub(crate) fn time(name: &str, given: i64) -> Result<Option<f64>> {
             "{name}={given} is negative; -1 means not given"
         ))),
     }
+}
+
+pub(crate) fn size_of_u32<T>() -> u32 {
+    u32::try_from(size_of::<T>()).unwrap_or(u32::MAX)
 }

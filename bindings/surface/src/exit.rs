@@ -11,7 +11,7 @@ use ringkeep::{AdminOperation, Attached};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Error, Result};
 use ringkeep_platform::sigterm;
-use ringkeep_store::Store;
+use ringkeep_store::{Store, driver_of};
 
 use crate::scope::Scope;
 use crate::store::Opened;
@@ -41,16 +41,16 @@ struct Remembered {
 
 impl Remembered {
     fn close_timeout(&self) -> Duration {
-        Duration::from_millis(self.store.driver().settings().timeouts.close_ms)
+        Duration::from_millis(driver_of(&self.store).settings().timeouts.close_ms)
     }
 
     /// Only such a node leaves its cluster when the process ends.
     fn is_ephemeral(&self) -> bool {
-        self.store.driver().settings().ephemeral
+        driver_of(&self.store).settings().ephemeral
     }
 
     fn has_archive(&self) -> bool {
-        self.store.driver().settings().archive.is_some()
+        driver_of(&self.store).settings().archive.is_some()
     }
 
     /// Notes that this process is about to end. Returns whether another one keeps the node in the cluster.
@@ -126,7 +126,7 @@ pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
         None
     };
     forget(scope);
-    if store.driver().settings().saves_at_close()
+    if driver_of(store).settings().saves_at_close()
         && let Ok(nodes) = NODES.get_or_make(|| Ok(Nodes::default()), drop)
     {
         nodes.lock().push(Remembered {
@@ -153,7 +153,7 @@ pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, opened: &Opened) -> Res
                 && !is_terminating()
             {
                 forget(self.scope);
-                store.driver().abandon();
+                driver_of(store).abandon();
             }
         }
     }
@@ -211,7 +211,7 @@ pub fn close_saving() -> bool {
     let (closing, closed) = channel::<()>();
     // Their jobs then return without an attempt.
     for store in workers::unfinished() {
-        if !store.driver().settings().saves_at_close() {
+        if !driver_of(&store).settings().saves_at_close() {
             let close = store.close_now(DRAIN_TIME);
             let closing = closing.clone();
             store.env().handle().spawn(async move {

@@ -14,7 +14,7 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_gateway::Ports;
 use ringkeep_node::attached::OpenNode;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
-use ringkeep_store::{Store, remote};
+use ringkeep_store::{Store, driver_of, remote};
 
 use crate::admin;
 use crate::bucket::BucketHandle;
@@ -169,7 +169,7 @@ impl StoreHandle {
     pub fn open(settings: Settings) -> Op<Self> {
         Self::open_node(
             Settings {
-                wait: false,
+                wait_for_ready: false,
                 ..settings
             },
             false,
@@ -193,7 +193,7 @@ impl StoreHandle {
             let origin = settings.attach.then(|| {
                 StoreSettings::Node(Box::new(Settings {
                     path,
-                    wait: false,
+                    wait_for_ready: false,
                     ..settings.clone()
                 }))
             });
@@ -337,7 +337,7 @@ impl StoreHandle {
     pub fn saves_at_close(&self) -> bool {
         self.0
             .store()
-            .is_ok_and(|store| store.driver().settings().saves_at_close())
+            .is_ok_and(|store| driver_of(store).settings().saves_at_close())
     }
 
     /// The node's stable id; `None` for a client.
@@ -422,7 +422,7 @@ impl StoreHandle {
         let inner = Arc::clone(&self.0);
         Op::new(&self.0.scope, Kind::Lifecycle, async move {
             let store = inner.store()?;
-            let half = Duration::from_millis(store.driver().settings().timeouts.close_ms / 2);
+            let half = Duration::from_millis(driver_of(store).settings().timeouts.close_ms / 2);
             let time_left = match (timeout, crate::workers::deadline()) {
                 // The time of the jobs has begun with SIGTERM.
                 (None, Some(deadline)) => deadline.limit(store.drain(None)).await.unwrap_or(half),

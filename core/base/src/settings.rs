@@ -128,7 +128,7 @@ define_settings! {
         probation_ms: u64 = 10_000, 0..=TIMEOUT_MS_MAX;
         /// Lets `from_env` wait until an ephemeral member is ready, which holds a deployment back until an old
         /// replica may stop. Without it, a probe must wait for `ready`.
-        wait: bool = true;
+        wait_for_ready: bool = true;
         /// Name of the cluster. Nodes and clients with another name are rejected, so that a wrong address
         /// does not mix two clusters. Without it, none are.
         cluster_name: Option<String> = None;

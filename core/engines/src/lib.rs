@@ -4,12 +4,14 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod checks;
+mod dirty_keys;
 mod lease;
 mod quarantine;
 mod rejections;
 mod sessions;
 
 pub use checks::{RequestChecks, bucket_for, check_kind};
+pub use dirty_keys::{DirtyKeys, KeyBudget};
 pub use lease::Lease;
 pub use quarantine::{
     DAMAGE_UNREPAIRED, Doubted, Quarantine, damage_batch, end_pending_damage, has_lost_data,

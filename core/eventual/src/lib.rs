@@ -275,7 +275,7 @@ impl BucketEngine for Eventual {
         next: &'a Topology,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            if next.gave_up(current) {
+            if next.eras().gave_up(current) {
                 // This node acted on epochs that the new era discarded. Its copies count again once they were
                 // compared with other owners.
                 self.context.renew(next, true).await?;
@@ -426,14 +426,14 @@ impl Context {
         let Some(settings) = topology.buckets.get(&bucket) else {
             return true;
         };
-        let newcomer = |partition| {
+        let is_incoming = |partition| {
             topology
                 .replica_set(partition, settings)
-                .is_newcomer(self.replica.number())
+                .is_incoming(self.replica.number())
         };
         let copies = self.replica.copies().all();
         copies
             .iter()
-            .any(|(partition, copy)| copy.recovering && !newcomer(*partition))
+            .any(|(partition, copy)| copy.recovering && !is_incoming(*partition))
     }
 }

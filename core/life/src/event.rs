@@ -56,7 +56,7 @@ pub struct View {
     pub has_regained: bool,
     /// Whether it may lack data of shards that have also lost an owner.
     pub may_be_stranded: bool,
-    /// Whether the member is on probation.
+    /// Whether the member is a learner.
     pub is_on_probation: bool,
     /// Whether it is about to close.
     pub is_closing: bool,

@@ -10,7 +10,7 @@ use ringkeep_base::Settings;
 pub struct Times {
     /// 5 s after its start, a node knows which members answer. Before, it may take a dead one for up.
     pub settling: Duration,
-    /// A newcomer is promoted 10 s after it got ready. It also replaces a member that is silent for this long.
+    /// A learner is promoted 10 s after it got ready. It also replaces a member that is silent for this long.
     pub probation: Duration,
 
     /// The archiver reads the head every 5 s. A claimant renews its claim after at most twice that.

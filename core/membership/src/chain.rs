@@ -108,18 +108,23 @@ impl TopologyChange {
     pub fn check_new(&self, topology: &Topology) -> Result<()> {
         let again = match self {
             Self::Leave(id) | Self::Remove(id)
-                if topology.member_with_id(id).is_none() && !topology.has_departed(id) =>
+                if topology.member_with_id(id).is_none()
+                    && !topology.membership().has_departed(id) =>
             {
                 return Err(Error::invalid(format!(
                     "node {id} is not a member: `ringkeep status` shows the ids"
                 )));
             }
-            Self::Leave(id) => topology.departure(id).is_some() || topology.has_departed(id),
+            Self::Leave(id) => {
+                topology.membership().departure(id).is_some()
+                    || topology.membership().has_departed(id)
+            }
             Self::Remove(id) => {
-                topology.departure(id) == Some(Departure::Removed) || topology.has_departed(id)
+                topology.membership().departure(id) == Some(Departure::Removed)
+                    || topology.membership().has_departed(id)
             }
             Self::Join(member) | Self::Replace(member, _) => {
-                topology.departure(&member.id).is_some()
+                topology.membership().departure(&member.id).is_some()
             }
             _ => false,
         };
@@ -143,7 +148,7 @@ impl TopologyChange {
     pub fn apply(&self, topology: &Topology) -> Result<Option<Topology>> {
         Ok(self
             .made_to(topology)?
-            .map(|next| next.with_upgrade_wait_checked().with_newcomers_placed()))
+            .map(|next| next.with_upgrade_wait_checked().with_learners_placed()))
     }
 
     fn made_to(&self, topology: &Topology) -> Result<Option<Topology>> {
@@ -162,9 +167,11 @@ impl TopologyChange {
                 Ok(Some(next))
             }
             Self::Leave(id) | Self::Remove(id) if topology.member_with_id(id).is_none() => Ok(None),
-            Self::Leave(id) if topology.departure(id).is_some() => Ok(None),
+            Self::Leave(id) if topology.membership().departure(id).is_some() => Ok(None),
             Self::Leave(id) => topology.next().with_leave(id).map(Some),
-            Self::Remove(id) if topology.departure(id) == Some(Departure::Removed) => Ok(None),
+            Self::Remove(id) if topology.membership().departure(id) == Some(Departure::Removed) => {
+                Ok(None)
+            }
             Self::Remove(id) => topology.next().with_removal(id).map(Some),
             Self::Turnover(turnover) if turnover.base != topology.epoch => Ok(None),
             Self::Turnover(turnover) => topology.next().with_turnover(turnover).map(Some),
@@ -190,13 +197,13 @@ impl TopologyChange {
             Self::EndRestores(backups, floor) => {
                 Ok(Some(topology.next().with_restores_ended(backups, *floor)))
             }
-            Self::Inherit(_) if !topology.may_inherit() => Ok(None),
+            Self::Inherit(_) if !topology.loads().may_inherit() => Ok(None),
             Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),
             Self::Open(forced) | Self::AbandonLoad(forced) if *forced != topology.forced => {
                 Ok(None)
             }
             Self::Open(_) | Self::AbandonLoad(_) | Self::LeaveOut(_)
-                if !topology.is_loading_any() =>
+                if !topology.loads().is_loading_any() =>
             {
                 Ok(None)
             }
@@ -596,7 +603,10 @@ mod tests {
     #[test]
     fn a_member_of_the_previous_release_restarts_the_wait_for_a_version() {
         let first = founded(vec![member("a", 2), member("b", 2)]);
-        assert_eq!((first.version, first.pending_version()), (1, Some(2)));
+        assert_eq!(
+            (first.version, first.compatibility().pending_version()),
+            (1, Some(2))
+        );
         let count = TopologyChange::UpgradeWaited(first.epoch, 500);
         let waiting = count.apply(&first).unwrap().unwrap();
         let after = |change: TopologyChange| change.apply(&waiting).unwrap().unwrap();

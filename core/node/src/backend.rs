@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::{health, requests};
 use bytes::Bytes;
 use ringkeep_engines::Subscriber;
 
@@ -71,7 +72,7 @@ impl Backend for NodeCore {
         key: &[u8],
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
-        self.read_here(topology, bucket, key, caller)
+        requests::read_here(self, topology, bucket, key, caller)
     }
 
     fn transact(
@@ -84,22 +85,22 @@ impl Backend for NodeCore {
             if request.is_long_poll() {
                 drop(guard.take());
             }
-            if request.caller == Caller::EventLoop && self.may_wait_for_disk(&request) {
+            if request.caller == Caller::EventLoop && requests::may_wait_for_disk(&self, &request) {
                 // Leave the event loop's thread. Another thread continues.
                 tokio::task::yield_now().await;
             }
             let stored = self.topology.current();
             let ended = if let Some(topology) = &stored
-                && let Some(bucket) = self.unshared(&request, topology)
+                && let Some(bucket) = requests::unshared(&self, &request, topology)
             {
-                self.transact_unshared(&request, topology, bucket).await
+                requests::transact_unshared(&self, &request, topology, bucket).await
             } else {
-                let owner = self.owner()?;
+                let owner = requests::owner(&self)?;
                 let newest = self.topology.unstored_or(stored);
                 self.router.transact(&request, newest, Some(&owner)).await
             };
             if guard.is_some() && !lacks_room(&ended) {
-                self.note_latency(&request, &ended);
+                requests::note_latency(&self, &request, &ended);
             }
             ended
         })
@@ -111,7 +112,7 @@ impl Backend for NodeCore {
     ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
         Box::pin(async move {
             let _guard = self.admit()?;
-            let read = self.read_anywhere(&request, false).await;
+            let read = requests::read_anywhere(&self, &request, false).await;
             self.latencies
                 .record(Operation::Read, request.deadline, read)
         })
@@ -120,7 +121,7 @@ impl Backend for NodeCore {
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
             let _guard = self.admit()?;
-            let refusal = match self.write_anywhere(&request, false).await {
+            let refusal = match requests::write_anywhere(&self, &request, false).await {
                 Err(error) if is_own_disk(&error) => error,
                 ended => {
                     return self
@@ -129,7 +130,7 @@ impl Backend for NodeCore {
                 }
             };
             planted!(FullDiskRefuses => return Err(refusal));
-            let written = self.write_elsewhere(&request, refusal).await;
+            let written = requests::write_elsewhere(&self, &request, refusal).await;
             self.latencies
                 .record(Operation::of(&request), request.deadline, written)
         })
@@ -141,7 +142,7 @@ impl Backend for NodeCore {
             let scanned = if self.topology.is_outdated() {
                 self.router.scan(&request).await
             } else {
-                self.scan_here(&request).await
+                requests::scan_here(&self, &request).await
             };
             self.latencies
                 .record(Operation::Scan, request.deadline, scanned)
@@ -153,7 +154,9 @@ impl Backend for NodeCore {
         request: FeedRequest,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<FeedPage>> {
-        Box::pin(async move { self.feed_anywhere(request, Subscriber::Own, deadline).await })
+        Box::pin(
+            async move { requests::feed_anywhere(&self, request, Subscriber::Own, deadline).await },
+        )
     }
 
     fn control(self: Arc<Self>) -> Arc<dyn Control> {
@@ -217,7 +220,7 @@ impl Control for NodeCore {
     ) -> BoxFuture<'static, Result<Explanation>> {
         Box::pin(async move {
             let _guard = self.admit()?;
-            self.explain_now(&request).await
+            requests::explain_now(&self, &request).await
         })
     }
 
@@ -225,7 +228,7 @@ impl Control for NodeCore {
         Box::pin(async move {
             // Leaves the gate at once: closing the node ends this wait instead of waiting for it.
             drop(self.gate.enter_to_observe()?);
-            self.events_page(&request).await
+            requests::events_page(&self, &request).await
         })
     }
 
@@ -280,7 +283,7 @@ impl Control for NodeCore {
     }
 
     fn metrics(&self) -> Vec<(String, f64)> {
-        self.metrics_now()
+        health::metrics_now(self)
     }
 
     fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>> {

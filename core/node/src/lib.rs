@@ -17,6 +17,7 @@ mod ephemeral;
 mod features;
 mod gateways;
 mod health;
+pub mod internal;
 mod life;
 mod lifecycle;
 mod notice;
@@ -46,7 +47,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_engines::Rejections;
 use ringkeep_engines::{Lease, RequestChecks, Sessions};
-use ringkeep_peers::{Peers, Router, TopologySource};
+use ringkeep_peers::{Peers, Router};
 use ringkeep_storage::Engine;
 use ringkeep_store::Store;
 use ringkeep_wire::{Limits, LocalTransport, Tokens, Transport, serve};
@@ -60,7 +61,6 @@ pub struct Node {
 }
 
 /// The dependencies of a node: real ones for applications, simulated ones for tests.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct NodeParts {
     /// The settings. `open_with` validates them.
@@ -94,26 +94,6 @@ impl Node {
         })
     }
 
-    /// Opens a node with the given parts.
-    ///
-    /// # Errors
-    /// The same as for `open`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn open_with(parts: NodeParts) -> BoxFuture<'static, Result<Self>> {
-        Box::pin(async move {
-            lifecycle::open_with(parts)
-                .await
-                .map_err(|error| error.during("open"))
-        })
-    }
-
-    /// Opens the engine that the settings describe, for use in `NodeParts`.
-    #[doc(hidden)]
-    pub fn engine_of(settings: &Settings, env: &Env) -> Result<Arc<dyn Engine>> {
-        lifecycle::engine(settings, env)
-    }
-
     /// The stable id of the node. An ephemeral node gets a new one when it joins again.
     #[must_use]
     pub fn id(&self) -> String {
@@ -132,13 +112,6 @@ impl Node {
         &self.store
     }
 
-    /// The memory that all ports of this node share.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn pool(&self) -> &Arc<Pool> {
-        &self.incarnations.host.pool
-    }
-
     fn core(&self) -> Arc<NodeCore> {
         self.incarnations.current()
     }
@@ -149,76 +122,7 @@ impl Node {
         self.core().health.unsettled()
     }
 
-    /// The number of eventual writes that this node has sent, and that an owner has not answered yet.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn writes_in_flight(&self) -> usize {
-        self.core()
-            .serving()
-            .map_or(0, |serving| serving.eventual.coordinator.writes_in_flight())
-    }
-
-    /// Compares this node's copies with those of all other owners now. Returns what was exchanged.
-    ///
-    /// # Errors
-    /// The error of the first failed comparison.
-    #[doc(hidden)]
-    pub fn repair_now(&self) -> BoxFuture<'_, Result<ringkeep_eventual::repair::Exchanged>> {
-        Box::pin(async move {
-            self.core()
-                .serving()?
-                .eventual
-                .anti_entropy
-                .repair_now()
-                .await
-        })
-    }
-
-    /// Verifies the Merkle trees of this node's copies against their records. Returns the differences.
-    ///
-    /// # Errors
-    /// Errors of the engine.
-    #[doc(hidden)]
-    pub fn check_trees(&self) -> Result<Vec<String>> {
-        self.core().serving()?.eventual.replica.check_trees()
-    }
-
-    /// Counts the partitions with leftover records of buckets that this node no longer owns there. `None` if
-    /// this is not known yet.
-    ///
-    /// # Errors
-    /// `QuorumUnavailable` before the node serves.
-    #[doc(hidden)]
-    pub fn leftover_copies(&self) -> Result<Option<usize>> {
-        let core = self.core();
-        let replica = &core.serving()?.eventual.replica;
-        let topology = core
-            .topology
-            .current()
-            .ok_or_else(ringkeep_peers::no_cluster)?;
-        let leftovers = replica.copies().all().into_iter().map(|(partition, _)| {
-            let leftovers = replica.leftover_buckets(&topology, partition)?;
-            Some(usize::from(!leftovers.is_empty()))
-        });
-        Ok(leftovers.sum())
-    }
-
-    /// Counts the members that are not up, and those of them that are down. Much cheaper than `status`.
-    #[doc(hidden)]
-    pub fn members_absent_and_down(&self) -> Option<(usize, usize)> {
-        self.core()
-            .topology
-            .with_members(|members| (members.absent().len(), members.down().len()))
-    }
-
-    /// The storage engine.
-    #[doc(hidden)]
-    pub fn engine(&self) -> Arc<dyn Engine> {
-        Arc::clone(&self.core().engine)
-    }
-
     /// Stops the node as `kill -9` would: no flush, no graceful disconnect.
-    #[doc(hidden)]
     pub fn kill(&self) {
         self.incarnations.stop();
     }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::peers::Peers;
-use super::router::unexpected;
+use super::request::unexpected;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_wire::feed::{FeedPage, FeedRequest, Topic};

@@ -4,9 +4,8 @@
 
 use bytes::Bytes;
 use ringkeep_base::Settings;
-use ringkeep_base::error::Detail;
+use ringkeep_base::error::{Detail, Error};
 
-use super::router::unexpected;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Dot, Time, TraceId};
@@ -297,4 +296,8 @@ impl ScanRequest {
         let list = (page / lists.max(1) as u64).max(LIST_BYTES_MIN);
         u32::try_from(list).map_or(LIST_BYTES_MAX, |list| list.min(LIST_BYTES_MAX))
     }
+}
+
+pub(super) fn unexpected(response: &Response) -> Error {
+    Error::corrupt(format!("unexpected answer: {:?}", response.kind()))
 }

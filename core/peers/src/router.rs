@@ -423,10 +423,6 @@ pub fn gone(bucket: BucketId) -> Error {
     )
 }
 
-pub(super) fn unexpected(response: &Response) -> Error {
-    Error::corrupt(format!("unexpected answer: {:?}", response.kind()))
-}
-
 pub(super) fn unreachable_member(node: NodeNumber, error: &Error) -> Error {
     let kind = match error.kind() {
         ErrorKind::Timeout => ErrorKind::Timeout,

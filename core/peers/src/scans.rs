@@ -3,8 +3,9 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 use super::failures::Failures;
+use super::request::unexpected;
 use super::request::{ScanRequest, Scanned, ScannedPage};
-use super::router::{REFUSALS_MAX, RetryBackoff, Router, Tried, timeout_ms, unexpected};
+use super::router::{REFUSALS_MAX, RetryBackoff, Router, Tried, timeout_ms};
 use super::source::current;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;

@@ -89,7 +89,7 @@ impl NextEpoch {
             },
         );
         next.resize(id, &wanted);
-        next.check_buckets()?;
+        check_buckets(&next)?;
         Ok(next.0)
     }
 
@@ -125,7 +125,7 @@ impl Topology {
     /// Returns the replicas of strong shards that the average member has once all are used.
     #[must_use]
     pub fn shards_per_member(&self) -> u64 {
-        let members = self.staying_members().len().max(1) as u64;
+        let members = self.membership().staying_members().len().max(1) as u64;
         let mut replicas = 0;
         for bucket in self.buckets.values() {
             if bucket.kind == Kind::Strong {
@@ -142,6 +142,7 @@ impl Topology {
             return Ok(());
         };
         let known: BTreeSet<_> = self
+            .membership()
             .staying_members()
             .into_iter()
             .map(|member| member.location.data_centre())
@@ -170,50 +171,50 @@ impl Topology {
             .unwrap_or(usize::MAX)
             .saturating_sub(self.buckets.len())
     }
+}
 
-    pub(super) fn check_buckets(&self) -> Result<()> {
-        if self.buckets.len() > BUCKETS_MAX || !self.buckets.contains_key(&BucketId(0)) {
-            return Err(Error::invalid(
-                "the default bucket is missing, or there are too many",
-            ));
-        }
-        let resizes: usize = self
-            .buckets
-            .values()
-            .map(|bucket| bucket.earlier.len())
-            .sum();
-        if resizes > RESIZES_MAX {
+pub(super) fn check_buckets(topology: &Topology) -> Result<()> {
+    if topology.buckets.len() > BUCKETS_MAX || !topology.buckets.contains_key(&BucketId(0)) {
+        return Err(Error::invalid(
+            "the default bucket is missing, or there are too many",
+        ));
+    }
+    let resizes: usize = topology
+        .buckets
+        .values()
+        .map(|bucket| bucket.earlier.len())
+        .sum();
+    if resizes > RESIZES_MAX {
+        return Err(Error::invalid(format!(
+            "{RESIZES_MAX} changes of replica counts are in progress, which is the limit: wait until \
+            their partitions have moved"
+        )));
+    }
+    let mut names = BTreeSet::new();
+    for (id, bucket) in &topology.buckets {
+        bucket.validate()?;
+        let aged = bucket.changed <= topology.epoch;
+        if *id != bucket.id || id.0 >= topology.next_bucket || !aged || !names.insert(&bucket.name)
+        {
             return Err(Error::invalid(format!(
-                "{RESIZES_MAX} changes of replica counts are in progress, which is the limit: wait until \
-                their partitions have moved"
+                "bucket {id} is out of order or has another's name"
             )));
         }
-        let mut names = BTreeSet::new();
-        for (id, bucket) in &self.buckets {
-            bucket.validate()?;
-            let aged = bucket.changed <= self.epoch;
-            if *id != bucket.id || id.0 >= self.next_bucket || !aged || !names.insert(&bucket.name)
-            {
+        let mut seen = BTreeSet::new();
+        for (n, partitions) in &bucket.earlier {
+            n.validate()?;
+            let fits = |partition: &PartitionId| u32::from(partition.0) < topology.partitions;
+            let sound = partitions
+                .iter()
+                .all(|partition| fits(partition) && seen.insert(partition));
+            if *n == bucket.n || partitions.is_empty() || !sound {
                 return Err(Error::invalid(format!(
-                    "bucket {id} is out of order or has another's name"
+                    "the earlier replica counts of bucket {id} do not fit"
                 )));
             }
-            let mut seen = BTreeSet::new();
-            for (n, partitions) in &bucket.earlier {
-                n.validate()?;
-                let fits = |partition: &PartitionId| u32::from(partition.0) < self.partitions;
-                let sound = partitions
-                    .iter()
-                    .all(|partition| fits(partition) && seen.insert(partition));
-                if *n == bucket.n || partitions.is_empty() || !sound {
-                    return Err(Error::invalid(format!(
-                        "the earlier replica counts of bucket {id} do not fit"
-                    )));
-                }
-            }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 fn no_such_bucket(bucket: BucketId) -> Error {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bucket::BucketSettings;
+use super::buckets::check_buckets;
 use super::next_epoch::NextEpoch;
 use super::topology::Topology;
 use ringkeep_base::ids::Time;
@@ -75,7 +76,7 @@ impl NextEpoch {
         self.generation = inheritance.generation;
         self.version_floor = self.version_floor.max(inheritance.floor);
         self.load_floor = self.load_floor.max(inheritance.floor);
-        self.check_buckets()?;
+        check_buckets(&self)?;
         if inheritance.uses_redis {
             return self.with_redis();
         }

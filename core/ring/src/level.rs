@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::bucket::Replicas;
 
+/// The number of copies with which a majority survives a failure.
+pub const COPIES_MIN: usize = 3;
+
 /// Named consistency level: how many replicas must answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]

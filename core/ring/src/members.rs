@@ -1,28 +1,21 @@
 //! Membership changes: join, leave, removal, replacement, and changes of capacity or location. Each one
 //! computes a new target placement. It applies at once without data, and through partition moves later.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use xxhash_rust::xxh3::xxh3_64;
-
-use super::bucket::Replicas;
-use super::level::{Consistency, Level};
+use super::level::COPIES_MIN;
 use super::location::Location;
+use super::member::Member;
+use super::membership::id_hash;
 use super::moves::Departure;
 use super::next_epoch::NextEpoch;
 use super::placement::place;
-use super::probation::COPIES_MIN;
-use super::topology::{MEMBERS_MAX, Member, Topology, check_data_centres};
+use super::topology::{MEMBERS_MAX, Topology, check_data_centres};
 use super::voters;
-use ringkeep_base::{CollectMap, Epoch, Error, NodeNumber, PartitionId, Result};
+use ringkeep_base::{Epoch, Error, NodeNumber, PartitionId, Result};
 
 /// Maximum number of former members whose ids are remembered and refused.
 pub const DEPARTED_MAX: usize = 65_536;
-
-/// Returns the hash under which a former member's id is remembered.
-pub(super) fn id_hash(id: &str) -> u64 {
-    xxh3_64(id.as_bytes())
-}
 
 impl NextEpoch {
     /// Returns the next epoch with a new member, and its number. Partition moves give it its share later.
@@ -32,15 +25,15 @@ impl NextEpoch {
     pub fn with_member(self, member: Member) -> Result<(Topology, NodeNumber)> {
         // The first members of an empty cluster have nothing to lose.
         let may_have_data = self.sealed;
-        let on_probation = member.ephemeral && (may_have_data || self.members.len() >= COPIES_MIN);
+        let is_learner = member.ephemeral && (may_have_data || self.members.len() >= COPIES_MIN);
         let (mut next, number) = self.admitted(Member {
-            on_probation,
+            is_learner,
             ..member
         })?;
-        // Without the seal, a new placement applies at once, and the newcomer would own partitions on probation.
-        next.sealed |= on_probation;
-        // Moves that restore copies must not wait for a probation. `with_newcomers_placed` adds the newcomer later.
-        let stands_aside = on_probation && next.is_short_of_copies();
+        // Without the seal, a new placement applies at once, and the learner would own partitions before its promotion.
+        next.sealed |= is_learner;
+        // Moves that restore copies must not wait for a promotion. `with_learners_placed` adds the learner later.
+        let stands_aside = is_learner && next.learners().is_short_of_copies();
         if !stands_aside {
             next.replan();
         }
@@ -53,7 +46,7 @@ impl NextEpoch {
     /// # Errors
     /// The same as for `with_member`, and if `lost` is no member or is in another data centre.
     pub fn with_replacement(self, member: Member, lost: &str) -> Result<(Topology, NodeNumber)> {
-        let old = self.known(lost)?;
+        let old = self.membership().known(lost)?;
         let from = old.location.data_centre();
         let to = member.location.data_centre();
         if from != to {
@@ -65,7 +58,7 @@ impl NextEpoch {
         let is_alike = old.location == member.location && old.capacity == member.capacity;
         let old = old.number;
         let (mut next, number) = self.admitted(Member {
-            on_probation: false,
+            is_learner: false,
             ..member
         })?;
         let relocates = next.relocating.remove(&old).is_some();
@@ -80,7 +73,7 @@ impl NextEpoch {
         } else {
             let mut target = next.target().with_replaced(old, number);
             if !is_alike {
-                target = place(&target, &next.placed_members(), next.partitions);
+                target = place(&target, &next.learners().placed_members(), next.partitions);
             }
             next.set_target(&target);
         }
@@ -93,7 +86,7 @@ impl NextEpoch {
     /// `InvalidArgument` if the member is unknown, already departing or the last one, or if a bucket's r or w
     /// could not be met without it.
     pub fn with_leave(self, id: &str) -> Result<Topology> {
-        let number = self.remaining(id)?;
+        let number = self.membership().remaining(id)?;
         let mut next = self.without(number, Departure::Leaving)?;
         next.replan();
         Ok(next.0)
@@ -104,24 +97,24 @@ impl NextEpoch {
     #[must_use]
     pub fn with_restart(self, id: &str, ephemeral: bool) -> Option<Topology> {
         let member = self.member_with_id(id)?.clone();
-        let stays = ephemeral && self.departure(id) == Some(Departure::Leaving);
+        let stays = ephemeral && self.membership().departure(id) == Some(Departure::Leaving);
         if !stays && member.ephemeral == ephemeral {
             return None;
         }
         let mut next = self;
-        let on_probation = member.on_probation && ephemeral;
+        let is_learner = member.is_learner && ephemeral;
         next.members.insert(
             member.number,
             Member {
                 ephemeral,
-                on_probation,
+                is_learner,
                 ..member.clone()
             },
         );
         if stays {
             next.departing.remove(&member.number);
         }
-        if stays || member.on_probation {
+        if stays || member.is_learner {
             next.choose_voters();
             next.replan();
         }
@@ -134,7 +127,7 @@ impl NextEpoch {
     /// # Errors
     /// The same as for `with_leave`, except that a leaving member can be removed.
     pub fn with_removal(self, id: &str) -> Result<Topology> {
-        let number = self.known(id)?.number;
+        let number = self.membership().known(id)?.number;
         self.with_removals(&BTreeSet::from([number]))
     }
 
@@ -177,7 +170,7 @@ impl NextEpoch {
         capacity: Option<f64>,
         location: Option<Location>,
     ) -> Result<Topology> {
-        let number = self.remaining(id)?;
+        let number = self.membership().remaining(id)?;
         let mut next = self;
         if let Some(member) = next.members.get_mut(&number) {
             member.capacity = capacity.unwrap_or(member.capacity);
@@ -210,13 +203,13 @@ impl NextEpoch {
             }
         }
         check_data_centres(&relocated)?;
-        if self.full_members().is_empty() {
+        if self.membership().full_members().is_empty() {
             return Err(Error::invalid(format!(
                 "n{number} is the last node that could store the data in the meantime: add another node \
                     first"
             )));
         }
-        self.check_levels()
+        self.membership().check_levels()
     }
 
     /// Relocates members that have handed over all data. They then get their share at the new location.
@@ -225,7 +218,7 @@ impl NextEpoch {
             .relocating
             .keys()
             .copied()
-            .filter(|node| !self.lists(*node))
+            .filter(|node| !self.move_plan().lists(*node))
             .collect();
         for node in &arrived {
             if let (Some(location), Some(member)) =
@@ -243,7 +236,8 @@ impl NextEpoch {
     /// Checks a new member, adds it under the next number, and chooses the voters. The placement stays.
     fn admitted(self, member: Member) -> Result<(Self, NodeNumber)> {
         member.validate()?;
-        self.check_capabilities(member.capabilities)?;
+        self.compatibility()
+            .check_capabilities(member.capabilities)?;
         if self.member_with_id(&member.id).is_some() {
             return Err(Error::invalid(format!(
                 "node {} is a member already",
@@ -279,7 +273,7 @@ impl NextEpoch {
         Ok((next, number))
     }
 
-    /// Marks a member as departing, and chooses the voters. Promotes the newcomers if no full member would stay.
+    /// Marks a member as departing, and chooses the voters. Promotes the learners if no full member would stay.
     fn without(self, number: NodeNumber, departure: Departure) -> Result<Self> {
         if self.departing.get(&number) == Some(&departure) {
             return Err(Error::invalid(format!(
@@ -294,36 +288,40 @@ impl NextEpoch {
         let mut next = self;
         next.departing.insert(number, departure);
         next.relocating.remove(&number);
-        if next.remaining_members().is_empty() {
+        if next.membership().remaining_members().is_empty() {
             return Err(Error::invalid(format!(
                 "n{number} is the last node: add another node first, or just stop this one"
             )));
         }
-        if next.staying_members().is_empty() {
+        if next.membership().staying_members().is_empty() {
             // No other node could hold the data, so relocating members stay where they are.
             next.relocating.clear();
         }
-        if next.full_members().is_empty() {
-            let newcomers = next.remaining_members().into_keys().collect();
-            next.promote(&newcomers);
+        if next.membership().full_members().is_empty() {
+            let learners = next.membership().remaining_members().into_keys().collect();
+            next.promote(&learners);
         }
         if departure == Departure::Leaving {
-            next.check_levels()?;
+            next.membership().check_levels()?;
         }
         next.choose_voters();
         Ok(next)
     }
 
     pub(super) fn choose_voters(&mut self) {
-        self.voters = voters::choose(&self.voters, &self.remaining_members(), &|_| true);
+        self.voters = voters::choose(
+            &self.voters,
+            &self.membership().remaining_members(),
+            &|_| true,
+        );
     }
 
-    /// Computes a new target placement, starting from the current target. The places of a newcomer that is left out
+    /// Computes a new target placement, starting from the current target. The places of a learner that is left out
     /// return to their present owners, so that nothing has to be copied. So do those of a predecessor that stays.
     pub(super) fn replan(&mut self) {
-        let placed = self.placed_members();
+        let placed = self.learners().placed_members();
         let is_left_out = |member: &Member| {
-            member.on_probation
+            member.is_learner
                 && !placed.contains(&member)
                 && self.target().lists_node(member.number)
         };
@@ -342,134 +340,13 @@ impl NextEpoch {
     }
 }
 
-impl Topology {
-    /// Fails if a bucket's r or w needs more nodes than would remain.
-    fn check_levels(&self) -> Result<()> {
-        let mut centres: BTreeMap<&str, usize> = BTreeMap::new();
-        for member in self.staying_members() {
-            *centres.entry(member.location.data_centre()).or_default() += 1;
-        }
-        for bucket in self.buckets.values() {
-            let owners = match &bucket.n {
-                Replicas::Count(count) => usize::from(*count).min(centres.values().sum()),
-                Replicas::PerDc(counts) => {
-                    let there = |(name, count): (&String, &u8)| {
-                        usize::from(*count).min(centres.get(name.as_str()).copied().unwrap_or(0))
-                    };
-                    counts.iter().map(there).sum()
-                }
-            };
-            for (name, level) in [("r", bucket.r), ("w", bucket.w)] {
-                let needed = match level {
-                    Level::Count(count) => usize::from(count),
-                    Level::Consistency(Consistency::LocalOne | Consistency::LocalQuorum) => {
-                        continue;
-                    }
-                    Level::Consistency(_) => 1,
-                };
-                if needed > owners {
-                    return Err(Error::invalid(format!(
-                        "bucket {:?} asks for {name}={needed}, and only {owners} owners would be left: \
-                            lower it, or add a node first",
-                        bucket.name
-                    )));
-                }
-            }
-            if let Replicas::PerDc(counts) = &bucket.n
-                && let Some(name) = counts
-                    .keys()
-                    .find(|name| !centres.contains_key(name.as_str()))
-            {
-                let was = self
-                    .members
-                    .values()
-                    .any(|member| member.location.data_centre() == name);
-                if was {
-                    return Err(Error::invalid(format!(
-                        "bucket {:?} has replicas in data centre {name:?}, which would have no node \
-                            left: change its n, or add a node there first",
-                        bucket.name
-                    )));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the node with this id is a former member.
-    #[must_use]
-    pub fn has_departed(&self, id: &str) -> bool {
-        self.departed.contains(&id_hash(id))
-    }
-
-    /// Whether this number belonged to a member that is gone. Numbers are never reused.
-    #[must_use]
-    pub fn is_former(&self, node: NodeNumber) -> bool {
-        node.0 < self.next_node && !self.members.contains_key(&node)
-    }
-
-    /// Whether this member has left or was removed.
-    #[must_use]
-    pub fn is_gone(&self, node: NodeNumber) -> bool {
-        self.is_former(node) || self.is_removed(node)
-    }
-
-    /// Returns why the member with this id is departing, if it is.
-    #[must_use]
-    pub fn departure(&self, id: &str) -> Option<Departure> {
-        self.departing
-            .get(&self.member_with_id(id)?.number)
-            .copied()
-    }
-
-    fn known(&self, id: &str) -> Result<&Member> {
-        self.member_with_id(id).ok_or_else(|| {
-            Error::invalid(format!(
-                "node {id} is not a member: `ringkeep status` shows the ids"
-            ))
-        })
-    }
-
-    /// Returns the number of the member with this id. Fails if it is departing.
-    fn remaining(&self, id: &str) -> Result<NodeNumber> {
-        let number = self.known(id)?.number;
-        match self.departing.get(&number) {
-            None => Ok(number),
-            Some(_) => Err(Error::invalid(format!(
-                "node {id} is already leaving: wait with `ringkeep wait`"
-            ))),
-        }
-    }
-
-    /// Returns the members that are not departing.
-    pub(super) fn remaining_members(&self) -> BTreeMap<NodeNumber, Member> {
-        let remains = |(node, _): &(&NodeNumber, &Member)| !self.departing.contains_key(*node);
-        self.members
-            .iter()
-            .filter(remains)
-            .map(|(node, member)| (*node, member.clone()))
-            .collect_map()
-    }
-
-    /// Returns the members that are neither departing nor relocating.
-    #[must_use]
-    pub fn staying_members(&self) -> Vec<&Member> {
-        let stays = |node: &NodeNumber| {
-            !self.departing.contains_key(node) && !self.relocating.contains_key(node)
-        };
-        self.members
-            .values()
-            .filter(|member| stays(&member.number))
-            .collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
     use crate::BucketSettings;
+    use crate::Replicas;
     use ringkeep_base::ClusterId;
 
     fn in_zone(index: u32, zone: u32) -> Member {

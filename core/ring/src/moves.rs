@@ -9,7 +9,7 @@ use super::preference::Nodes;
 use super::shard::ShardId;
 use super::topology::Topology;
 use super::{BucketSettings, Kind};
-use ringkeep_base::{Epoch, Error, NodeNumber, PartitionId, Result};
+use ringkeep_base::{Epoch, NodeNumber, PartitionId};
 
 /// Stage of a partition's change of owners.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,94 +60,11 @@ impl MoveStep {
 }
 
 impl Topology {
-    /// Whether the step advances every moving partition, so that there is nothing to wait for.
+    /// See [`MovePlan`].
     #[must_use]
-    pub fn is_whole(&self, advance: &MoveStep) -> bool {
-        self.moves.iter().all(|(partition, stage)| match stage {
-            Stage::Joint => {
-                advance.finish.contains(partition) || advance.abandon.contains(partition)
-            }
-            Stage::Dropping(leavers) => {
-                let dropped = |leaver| {
-                    advance
-                        .dropped
-                        .get(leaver)
-                        .is_some_and(|done| done.contains(partition))
-                };
-                leavers.iter().all(dropped)
-            }
-        })
-    }
-
-    /// Returns the partitions whose owners will change but whose moves have not started.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        self.partition_ids()
-            .filter(|partition| !self.moves.contains_key(partition) && self.differs(*partition))
-    }
-
-    /// Returns the nodes that must copy a partition, for any bucket, before its next owners take over.
-    #[must_use]
-    pub fn copiers(&self, partition: PartitionId) -> BTreeSet<NodeNumber> {
-        let mut copiers = BTreeSet::new();
-        for bucket in self.kinds(partition) {
-            let replicas = self.replica_set(partition, bucket);
-            copiers.extend(
-                replicas
-                    .following()
-                    .into_iter()
-                    .filter(|node| replicas.must_copy(*node)),
-            );
-        }
-        copiers
-    }
-
-    /// Whether a node has yet to receive a partition that moves, or waits for its move.
-    #[must_use]
-    pub fn awaits_copies_by(&self, node: NodeNumber) -> bool {
-        let mut partitions = self.moves.keys().copied().chain(self.waiting());
-        partitions.any(|partition| self.copiers(partition).contains(&node))
-    }
-
-    /// Whether any partition is moving or will move, or any member is departing or relocating.
-    #[must_use]
-    pub fn is_moving(&self) -> bool {
-        self.has_planned_change()
-            || !self.moves.is_empty()
-            || !self.departing.is_empty()
-            || !self.relocating.is_empty()
-    }
-
-    /// Whether any partition will get another preference list, or any bucket another replica count.
-    fn has_planned_change(&self) -> bool {
-        self.target.is_some()
-            || self
-                .buckets
-                .values()
-                .any(|bucket| !bucket.earlier.is_empty())
-    }
-
-    /// Returns the number of partitions that will change owners or have former owners with undeleted copies.
-    #[must_use]
-    pub fn moving(&self) -> usize {
-        self.moves.len() + self.waiting().count()
-    }
-
-    /// Returns the number of partitions that a member owns for any bucket or has not deleted yet.
-    #[must_use]
-    pub fn held_by(&self, node: NodeNumber) -> usize {
-        let keeps = |partition: &PartitionId| matches!(self.moves.get(partition), Some(Stage::Dropping(leavers)) if leavers.contains(&node));
-        let held =
-            |partition: &PartitionId| keeps(partition) || self.holders(*partition).contains(&node);
-        self.partition_ids().filter(held).count()
-    }
-
-    /// Whether a partition's owners will change for any bucket.
-    pub(super) fn differs(&self, partition: PartitionId) -> bool {
-        let changes = |bucket| {
-            let replicas = self.replica_set(partition, bucket);
-            !alike(&replicas.present(), &replicas.following())
-        };
-        self.has_planned_change() && self.kinds(partition).into_iter().any(changes)
+    #[inline]
+    pub fn move_plan(&self) -> MovePlan<'_> {
+        MovePlan { topology: self }
     }
 
     /// Returns the epoch in which a partition last changed its stage.
@@ -171,19 +88,124 @@ impl Topology {
     pub fn is_removed(&self, node: NodeNumber) -> bool {
         self.departing.get(&node) == Some(&Departure::Removed)
     }
+}
+
+/// The moves that have begun or are planned, and the part of each member in them.
+#[derive(Clone, Copy, Debug)]
+pub struct MovePlan<'a> {
+    topology: &'a Topology,
+}
+
+impl<'a> MovePlan<'a> {
+    /// Whether the step advances every moving partition, so that there is nothing to wait for.
+    #[must_use]
+    pub fn is_whole(self, advance: &MoveStep) -> bool {
+        self.topology
+            .moves
+            .iter()
+            .all(|(partition, stage)| match stage {
+                Stage::Joint => {
+                    advance.finish.contains(partition) || advance.abandon.contains(partition)
+                }
+                Stage::Dropping(leavers) => {
+                    let dropped = |leaver| {
+                        advance
+                            .dropped
+                            .get(leaver)
+                            .is_some_and(|done| done.contains(partition))
+                    };
+                    leavers.iter().all(dropped)
+                }
+            })
+    }
+
+    /// Returns the partitions whose owners will change but whose moves have not started.
+    pub(super) fn waiting(self) -> impl Iterator<Item = PartitionId> + 'a {
+        self.topology.partition_ids().filter(move |partition| {
+            !self.topology.moves.contains_key(partition) && self.differs(*partition)
+        })
+    }
+
+    /// Returns the nodes that must copy a partition, for any bucket, before its next owners take over.
+    #[must_use]
+    pub fn copiers(self, partition: PartitionId) -> BTreeSet<NodeNumber> {
+        let mut copiers = BTreeSet::new();
+        for bucket in self.topology.kinds(partition) {
+            let replicas = self.topology.replica_set(partition, bucket);
+            copiers.extend(
+                replicas
+                    .following()
+                    .into_iter()
+                    .filter(|node| replicas.must_copy(*node)),
+            );
+        }
+        copiers
+    }
+
+    /// Whether a node has yet to receive a partition that moves, or waits for its move.
+    #[must_use]
+    pub fn awaits_copies_by(self, node: NodeNumber) -> bool {
+        let mut partitions = self.topology.moves.keys().copied().chain(self.waiting());
+        partitions.any(|partition| self.copiers(partition).contains(&node))
+    }
+
+    /// Whether any partition is moving or will move, or any member is departing or relocating.
+    #[must_use]
+    pub fn is_moving(self) -> bool {
+        self.has_planned_change()
+            || !self.topology.moves.is_empty()
+            || !self.topology.departing.is_empty()
+            || !self.topology.relocating.is_empty()
+    }
+
+    /// Whether any partition will get another preference list, or any bucket another replica count.
+    fn has_planned_change(self) -> bool {
+        self.topology.target.is_some()
+            || self
+                .topology
+                .buckets
+                .values()
+                .any(|bucket| !bucket.earlier.is_empty())
+    }
+
+    /// Returns the number of partitions that will change owners or have former owners with undeleted copies.
+    #[must_use]
+    pub fn moving(self) -> usize {
+        self.topology.moves.len() + self.waiting().count()
+    }
+
+    /// Returns the number of partitions that a member owns for any bucket or has not deleted yet.
+    #[must_use]
+    pub fn held_by(self, node: NodeNumber) -> usize {
+        let keeps = |partition: &PartitionId| matches!(self.topology.moves.get(partition), Some(Stage::Dropping(leavers)) if leavers.contains(&node));
+        let held = |partition: &PartitionId| {
+            keeps(partition) || self.topology.holders(*partition).contains(&node)
+        };
+        self.topology.partition_ids().filter(held).count()
+    }
+
+    /// Whether a partition's owners will change for any bucket.
+    pub(super) fn differs(self, partition: PartitionId) -> bool {
+        let changes = |bucket| {
+            let replicas = self.topology.replica_set(partition, bucket);
+            !alike(&replicas.present(), &replicas.following())
+        };
+        self.has_planned_change() && self.topology.kinds(partition).into_iter().any(changes)
+    }
 
     /// Whether a member is in any current or next preference list, or has a copy to delete.
     #[must_use]
-    pub fn lists(&self, node: NodeNumber) -> bool {
+    pub fn lists(self, node: NodeNumber) -> bool {
         let holds =
             |stage: &Stage| matches!(stage, Stage::Dropping(leavers) if leavers.contains(&node));
-        self.prefers(node) || self.moves.values().any(holds)
+        self.prefers(node) || self.topology.moves.values().any(holds)
     }
 
     /// Whether a member is in any current or next preference list.
-    pub(super) fn prefers(&self, node: NodeNumber) -> bool {
-        self.placement.lists_node(node)
+    pub(super) fn prefers(self, node: NodeNumber) -> bool {
+        self.topology.placement.lists_node(node)
             || self
+                .topology
                 .target
                 .as_ref()
                 .is_some_and(|target| target.lists_node(node))
@@ -192,15 +214,15 @@ impl Topology {
     /// Returns the members whose reports can advance the moves: departing ones, and the former, present and next
     /// owners of partitions that move or wait for it.
     #[must_use]
-    pub fn members_in_moves(&self) -> BTreeSet<NodeNumber> {
-        let mut members: BTreeSet<_> = self.departing.keys().copied().collect();
-        for partition in self.moves.keys().copied().chain(self.waiting()) {
-            if let Some(Stage::Dropping(leavers)) = self.moves.get(&partition) {
+    pub fn members_in_moves(self) -> BTreeSet<NodeNumber> {
+        let mut members: BTreeSet<_> = self.topology.departing.keys().copied().collect();
+        for partition in self.topology.moves.keys().copied().chain(self.waiting()) {
+            if let Some(Stage::Dropping(leavers)) = self.topology.moves.get(&partition) {
                 members.extend(leavers);
             }
-            for bucket in self.kinds(partition) {
-                members.extend(self.replica_set(partition, bucket).present());
-                members.extend(self.replica_set(partition, bucket).following());
+            for bucket in self.topology.kinds(partition) {
+                members.extend(self.topology.replica_set(partition, bucket).present());
+                members.extend(self.topology.replica_set(partition, bucket).following());
             }
         }
         members
@@ -208,47 +230,44 @@ impl Topology {
 
     /// Whether every partition that has its quorums among the given nodes keeps them after all moves.
     #[must_use]
-    pub fn keeps_quorums(&self, is_there: &dyn Fn(NodeNumber) -> bool) -> bool {
-        self.partition_ids().all(|partition| {
-            self.kinds(partition).into_iter().all(|bucket| {
-                !self.is_met(&self.replica_set(partition, bucket).present(), is_there)
-                    || self.is_met(&self.replica_set(partition, bucket).following(), is_there)
+    pub fn keeps_quorums(self, is_there: &dyn Fn(NodeNumber) -> bool) -> bool {
+        self.topology.partition_ids().all(|partition| {
+            self.topology.kinds(partition).into_iter().all(|bucket| {
+                !self.topology.quorums().is_met(
+                    &self.topology.replica_set(partition, bucket).present(),
+                    is_there,
+                ) || self.topology.quorums().is_met(
+                    &self.topology.replica_set(partition, bucket).following(),
+                    is_there,
+                )
             })
         })
     }
 
-    /// Checks the moves of a record from a peer or from disk.
-    pub(super) fn check_moves(&self, partitions: usize) -> Result<()> {
-        if let Some(target) = &self.target {
-            self.check_placement(target, partitions)?;
-            if target.names() != self.placement.names() {
-                return Err(Error::invalid(
-                    "the target has other data centres than the placement",
-                ));
-            }
+    /// Whether a node keeps its copy of a partition that it does not own, because it may need it soon. So a change
+    /// of the target does not undo what was copied.
+    #[must_use]
+    pub fn keeps_copy(self, node: NodeNumber, partition: PartitionId) -> bool {
+        let must_drop = matches!(self.topology.moves.get(&partition), Some(Stage::Dropping(leavers)) if leavers.contains(&node));
+        let is_ephemeral = self
+            .topology
+            .members
+            .get(&node)
+            .is_some_and(|member| member.ephemeral);
+        if must_drop || !is_ephemeral || self.topology.departing.contains_key(&node) {
+            return false;
         }
-        for (partition, stage) in &self.moves {
-            let fits = match stage {
-                Stage::Joint => self.target.is_some() || self.differs(*partition),
-                Stage::Dropping(leavers) => {
-                    !leavers.is_empty()
-                        && leavers.iter().all(|node| self.members.contains_key(node))
-                }
-            };
-            if usize::from(partition.0) >= partitions || !fits {
-                return Err(Error::invalid(format!(
-                    "the move of partition {partition} does not fit"
-                )));
-            }
-        }
-        let mut going = self.departing.keys().chain(self.relocating.keys());
-        let known = going.all(|node| self.members.contains_key(node));
-        if !known || self.staying_members().is_empty() {
-            return Err(Error::invalid(
-                "a leaving node is not a member, or no member would remain",
-            ));
-        }
-        Ok(())
+        self.topology.learners().contains(node) || self.copiers(partition).contains(&node)
+    }
+
+    /// Counts the owners of a partition that do not depart. The partitions with the fewest are copied first.
+    #[must_use]
+    pub fn staying_owners(self, partition: PartitionId) -> usize {
+        self.topology
+            .holders(partition)
+            .iter()
+            .filter(|owner| !self.topology.departing.contains_key(owner))
+            .count()
     }
 }
 

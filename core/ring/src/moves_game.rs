@@ -176,7 +176,7 @@ fn play(events: &[Event], member: fn(usize) -> Member) -> Result<(), TestCaseErr
     }
     finish(&mut topology);
     topology.validate().unwrap();
-    prop_assert!(!topology.is_moving());
+    prop_assert!(!topology.move_plan().is_moving());
     for (partition, bucket) in topology
         .partition_ids()
         .flat_map(|partition| topology.buckets.values().map(move |b| (partition, b)))

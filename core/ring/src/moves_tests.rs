@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::MovePlanner;
+use crate::member::Member;
 use crate::planner::TAKEN_AT_ONCE_MAX;
-use crate::topology::Member;
 use crate::{BucketSettings, Consistency, Level, Location, Replicas};
-use ringkeep_base::{BucketId, ClusterId};
+use ringkeep_base::{BucketId, ClusterId, Result};
 
 #[path = "moves_game.rs"]
 mod game;
@@ -112,7 +112,10 @@ fn finish(topology: &mut Topology) -> usize {
 #[test]
 fn a_joiner_takes_its_share_by_moves_and_few_decrees() {
     let (mut topology, number) = sealed(3, plain).next().with_member(plain(3)).unwrap();
-    assert_eq!((topology.share(number), topology.moving()), (0.0, 12));
+    assert_eq!(
+        (topology.share(number), topology.move_plan().moving()),
+        (0.0, 12)
+    );
     topology.validate().unwrap();
     let started = step(&topology).unwrap();
     assert!(started.moves.values().all(|stage| *stage == Stage::Joint));
@@ -129,7 +132,10 @@ fn a_joiner_takes_its_share_by_moves_and_few_decrees() {
     }
     let steps = finish(&mut topology);
     assert!(steps <= 4, "{steps} decrees for {} partitions", moved.len());
-    assert_eq!((topology.share(number), topology.moving()), (0.25, 0));
+    assert_eq!(
+        (topology.share(number), topology.move_plan().moving()),
+        (0.25, 0)
+    );
     assert!(topology.target.is_none());
     assert_eq!(finish(&mut topology), 0);
 }
@@ -200,7 +206,11 @@ fn joint_returns_to_the_present_owners() {
     // If the new owner is removed, all partitions that were moving to it return as well.
     let removed = joint.next().with_removal("node3").unwrap();
     assert_eq!(
-        (removed.moves.len(), removed.moving(), removed.members.len()),
+        (
+            removed.moves.len(),
+            removed.move_plan().moving(),
+            removed.members.len()
+        ),
         (0, 0, 3)
     );
     assert!(
@@ -215,7 +225,9 @@ fn no_partition_waits_for_owners_that_are_away() {
     let without = |node: NodeNumber| node.0 != 3;
     // When the second of three nodes leaves, both remaining ones must answer.
     let leaving = sealed(3, plain).next().with_leave("node1").unwrap();
-    assert!(leaving.keeps_quorums(&all) && !leaving.keeps_quorums(&without));
+    assert!(
+        leaving.move_plan().keeps_quorums(&all) && !leaving.move_plan().keeps_quorums(&without)
+    );
     assert!(
         MovePlanner::new(&leaving, &reports(&leaving, without))
             .advance()
@@ -257,7 +269,7 @@ fn no_partition_waits_for_owners_that_are_away() {
 fn a_leaving_member_stays_until_it_holds_nothing_for_others() {
     let (joined, new) = sealed(3, plain).next().with_member(plain(3)).unwrap();
     let leaving = joined.next().with_leave("node3").unwrap();
-    assert!(!leaving.lists(new) && leaving.members.contains_key(&new));
+    assert!(!leaving.move_plan().lists(new) && leaving.members.contains_key(&new));
     let mut reported = reports(&leaving, |_| true);
     reported.get_mut(&new).unwrap().keeps = true;
     assert!(MovePlanner::new(&leaving, &reported).advance().is_empty());
@@ -380,7 +392,7 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
     while topology.data_centre_of(node) == Some("dc0") {
         topology.validate().unwrap();
         assert!(
-            topology.lists(node),
+            topology.move_plan().lists(node),
             "the member has its new location once it holds no data"
         );
         topology = step(&topology).unwrap();
@@ -391,7 +403,7 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
     );
     finish(&mut topology);
     topology.validate().unwrap();
-    assert!(topology.share(node) > 0.1 && !topology.is_moving());
+    assert!(topology.share(node) > 0.1 && !topology.move_plan().is_moving());
 
     // During the move, the member can be sent back, leave, or be removed.
     let joint = step(
@@ -486,7 +498,7 @@ fn a_busy_node_takes_over_few_partitions_at_once_and_an_idle_one_all() {
         topology = next;
         epochs += 1;
     }
-    assert_eq!(topology.moving(), 0);
+    assert_eq!(topology.move_plan().moving(), 0);
     assert!(epochs <= 192 / TAKEN_AT_ONCE_MAX + 2, "{epochs} epochs");
 }
 
@@ -498,7 +510,7 @@ fn a_bucket_gets_more_replicas_by_moves_and_fewer_too() {
         .unwrap();
     let mut topology = resized(&before, 1, Replicas::Count(5)).unwrap();
     assert_eq!(
-        topology.moving(),
+        topology.move_plan().moving(),
         16,
         "every partition gets two more owners"
     );
@@ -537,7 +549,7 @@ fn a_bucket_gets_more_replicas_by_moves_and_fewer_too() {
     );
     let only = joint.replica_set(first, bucket).following()[0];
     assert_eq!(
-        joint.copiers(first),
+        joint.move_plan().copiers(first),
         [only].into(),
         "a single owner may lack writes that three have acknowledged"
     );
@@ -560,7 +572,7 @@ fn a_replica_count_that_returns_in_the_middle_leaves_everything_as_it_was() {
     let raised = step(&resized(&before, 0, Replicas::Count(5)).unwrap()).unwrap();
     assert!(raised.moves.values().all(|stage| *stage == Stage::Joint) && !raised.moves.is_empty());
     let back = resized(&raised, 0, Replicas::Count(3)).unwrap();
-    assert!(!back.is_moving());
+    assert!(!back.move_plan().is_moving());
     assert_eq!(back.placement, before.placement);
     // Dropping a bucket also cancels its moves.
     let other = before
@@ -569,11 +581,12 @@ fn a_replica_count_that_returns_in_the_middle_leaves_everything_as_it_was() {
         .unwrap();
     let raised = step(&resized(&other, 1, Replicas::Count(5)).unwrap()).unwrap();
     assert!(
-        raised.is_moving()
+        raised.move_plan().is_moving()
             && !raised
                 .next()
                 .without_bucket(BucketId(1))
                 .unwrap()
+                .move_plan()
                 .is_moving()
     );
 }
@@ -600,7 +613,7 @@ fn every_majority_of_the_next_owners_has_all_acknowledged_writes() {
         let after = resized(&before, 0, Replicas::Count(to)).unwrap();
         let partition = PartitionId(0);
         let bucket = default_of(&after);
-        let copiers = after.copiers(partition);
+        let copiers = after.move_plan().copiers(partition);
         let acked = majorities(&after.replica_set(partition, bucket).present());
         for quorum in majorities(&after.replica_set(partition, bucket).following()) {
             let sees = acked.iter().all(|acked| !acked.is_disjoint(&quorum))
@@ -658,6 +671,7 @@ fn holding_changes_only_with_the_nodes_that_may_hold_a_key() {
     finish(&mut gone);
     assert_eq!(gone.members.len(), before.members.len());
     let era = before
+        .eras()
         .with_era(NodeNumber(1), &BTreeSet::from([NodeNumber(1)]))
         .unwrap();
     let moved = before

@@ -112,7 +112,7 @@ impl NextEpoch {
             }
         }
         for partition in &advance.start {
-            if !next.moves.contains_key(partition) && next.differs(*partition) {
+            if !next.moves.contains_key(partition) && next.move_plan().differs(*partition) {
                 next.set_stage(*partition, Some(Stage::Joint));
             }
         }
@@ -293,9 +293,9 @@ impl NextEpoch {
 
     /// Applies rows and replica counts at once if a partition's owners stay the same, as no data has to move.
     pub(super) fn take_over(&mut self) {
-        if self.is_moving() {
+        if self.move_plan().is_moving() {
             for partition in self.partition_ids() {
-                if !self.differs(partition) {
+                if !self.move_plan().differs(partition) {
                     self.abandon(partition);
                     self.adopt(partition);
                 }
@@ -317,7 +317,7 @@ impl NextEpoch {
     pub(super) fn excuse_leavers_without_owners(&mut self) {
         for partition in Vec::from_iter(self.moves.keys().copied()) {
             let is_ownerless = |bucket: &BucketId| {
-                self.is_ownerless(ShardId {
+                self.waivers().is_ownerless(ShardId {
                     partition,
                     bucket: *bucket,
                 })
@@ -345,7 +345,7 @@ impl NextEpoch {
             .departing
             .keys()
             .copied()
-            .filter(|node| may_go(node) && !self.lists(*node));
+            .filter(|node| may_go(node) && !self.move_plan().lists(*node));
         let gone: Vec<_> = gone.collect();
         if !gone.is_empty() {
             self.align();
@@ -355,7 +355,7 @@ impl NextEpoch {
             if let Some(member) = self.members.remove(&node)
                 && !member.ephemeral
             {
-                self.departed.insert(super::members::id_hash(&member.id));
+                self.departed.insert(super::membership::id_hash(&member.id));
             }
         }
         self.arrive();

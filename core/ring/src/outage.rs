@@ -119,7 +119,7 @@ impl<'a> Outage<'a> {
             reports,
         } = self;
         let mut loss = Loss {
-            lacks_voters: topology.lacks_voters(dead),
+            lacks_voters: topology.membership().lacks_voters(dead),
             ..Loss::default()
         };
         for (shard, owners) in self.lost_shards() {

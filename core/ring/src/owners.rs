@@ -27,6 +27,13 @@ pub struct HolderSet {
 }
 
 impl Topology {
+    /// See [`Quorums`].
+    #[must_use]
+    #[inline]
+    pub fn quorums(&self) -> Quorums<'_> {
+        Quorums { topology: self }
+    }
+
     /// Returns the nodes that hold a bucket's keys in a partition.
     #[must_use]
     pub fn replica_set<'a>(
@@ -92,41 +99,6 @@ impl Topology {
             .any(|bucket| self.owners(partition, bucket).contains(&node))
     }
 
-    /// Whether the nodes in `among` include a majority of a set of owners, in total and in each data centre.
-    pub fn is_met(&self, set: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
-        let enough = |nodes: &Nodes| self.has_majority(nodes, among);
-        enough(set)
-            && (self.is_one_data_centre(set) || self.by_data_centre(set).values().all(enough))
-    }
-
-    /// The usual case, which needs no map. The planner asks about every moving partition many times a second.
-    fn is_one_data_centre<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeNumber>) -> bool {
-        let mut centres = nodes.into_iter().map(|node| self.data_centre_of(*node));
-        let first = centres.next();
-        centres.all(|centre| Some(centre) == first)
-    }
-
-    /// Whether the nodes in `among` include a majority of the owners. Removed owners cannot answer, so if
-    /// fewer than a majority remain, all remaining owners suffice.
-    pub(super) fn has_majority(&self, owners: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
-        let remaining = owners
-            .iter()
-            .filter(|node| !self.is_removed(**node))
-            .count();
-        owners.iter().filter(|node| among(**node)).count() >= majority(owners.len()).min(remaining)
-    }
-
-    pub(super) fn by_data_centre(&self, nodes: &Nodes) -> BTreeMap<&str, Nodes> {
-        let mut centres: BTreeMap<&str, Nodes> = BTreeMap::new();
-        for node in nodes {
-            centres
-                .entry(self.data_centre_of(*node).unwrap_or(""))
-                .or_default()
-                .push(*node);
-        }
-        centres
-    }
-
     /// Returns one bucket for each distinct pair of current and next replica counts in a partition.
     #[must_use]
     pub fn kinds(&self, partition: PartitionId) -> Vec<&BucketSettings> {
@@ -166,6 +138,51 @@ impl Topology {
     #[must_use]
     pub fn is_joint(&self, partition: PartitionId) -> bool {
         self.moves.get(&partition) == Some(&Stage::Joint)
+    }
+}
+
+/// Majorities among owners, in total and in each data centre.
+#[derive(Clone, Copy, Debug)]
+pub struct Quorums<'a> {
+    topology: &'a Topology,
+}
+
+impl<'a> Quorums<'a> {
+    /// Whether the nodes in `among` include a majority of a set of owners, in total and in each data centre.
+    pub fn is_met(self, set: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
+        let enough = |nodes: &Nodes| self.has_majority(nodes, among);
+        enough(set)
+            && (self.is_one_data_centre(set) || self.by_data_centre(set).values().all(enough))
+    }
+
+    /// The usual case, which needs no map. The planner asks about every moving partition many times a second.
+    fn is_one_data_centre<'n>(self, nodes: impl IntoIterator<Item = &'n NodeNumber>) -> bool {
+        let mut centres = nodes
+            .into_iter()
+            .map(|node| self.topology.data_centre_of(*node));
+        let first = centres.next();
+        centres.all(|centre| Some(centre) == first)
+    }
+
+    /// Whether the nodes in `among` include a majority of the owners. Removed owners cannot answer, so if
+    /// fewer than a majority remain, all remaining owners suffice.
+    pub(super) fn has_majority(self, owners: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
+        let remaining = owners
+            .iter()
+            .filter(|node| !self.topology.is_removed(**node))
+            .count();
+        owners.iter().filter(|node| among(**node)).count() >= majority(owners.len()).min(remaining)
+    }
+
+    pub(super) fn by_data_centre(self, nodes: &Nodes) -> BTreeMap<&'a str, Nodes> {
+        let mut centres: BTreeMap<&str, Nodes> = BTreeMap::new();
+        for node in nodes {
+            centres
+                .entry(self.topology.data_centre_of(*node).unwrap_or(""))
+                .or_default()
+                .push(*node);
+        }
+        centres
     }
 }
 
@@ -278,7 +295,7 @@ impl<'a> ReplicaSet<'a> {
     /// Whether a node is only among the next owners. Its answers count there even if its copy is incomplete:
     /// they show that it knows of no later stage, and a quorum of the current owners has the missing data.
     #[must_use]
-    pub fn is_newcomer(&self, node: NodeNumber) -> bool {
+    pub fn is_incoming(&self, node: NodeNumber) -> bool {
         self.topology.is_joint(self.partition)
             && self.following().contains(&node)
             && !self.present().contains(&node)
@@ -297,11 +314,15 @@ impl<'a> ReplicaSet<'a> {
     /// Whether a majority of `next` may lie outside a majority of `present`, in total or in one data centre.
     fn may_miss(&self, present: &Nodes, next: &Nodes) -> bool {
         let apart = |before: usize, after: usize| majority(before) + majority(after) <= before;
-        if self.topology.is_one_data_centre(present.iter().chain(next)) {
+        if self
+            .topology
+            .quorums()
+            .is_one_data_centre(present.iter().chain(next))
+        {
             return apart(present.len(), next.len());
         }
-        let before = self.topology.by_data_centre(present);
-        let after = self.topology.by_data_centre(next);
+        let before = self.topology.quorums().by_data_centre(present);
+        let after = self.topology.quorums().by_data_centre(next);
         let in_one = |(name, nodes): (&&str, &Nodes)| {
             before
                 .get(name)
@@ -320,7 +341,7 @@ impl<'a> ReplicaSet<'a> {
         let suffice = self
             .sets()
             .iter()
-            .all(|set| self.topology.is_met(set, &is_up));
+            .all(|set| self.topology.quorums().is_met(set, &is_up));
         let mut owners = self.topology.owners(self.partition, self.bucket);
         if !owners.is_empty() && owners.iter().all(|node| self.topology.is_removed(*node)) {
             let text = format!("partition {} has no owner left", self.partition);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use ringkeep_base::CollectMap;
 use ringkeep_base::NodeNumber;
 
-use super::topology::Member;
+use super::member::Member;
 
 #[cfg(test)]
 mod claims;

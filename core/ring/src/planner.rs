@@ -57,7 +57,7 @@ impl<'a> MovePlanner<'a> {
             match stage {
                 Stage::Joint if self.may_finish(*partition) => {
                     advance.finish.insert(*partition);
-                    let copiers = self.topology.copiers(*partition).into_iter();
+                    let copiers = self.topology.move_plan().copiers(*partition).into_iter();
                     advance
                         .skipped
                         .extend(copiers.filter(|node| !self.reports.contains_key(node)));
@@ -89,7 +89,7 @@ impl<'a> MovePlanner<'a> {
                 !matches!(stage, Stage::Dropping(leavers) if leavers.contains(*node))
                     || dropped.is_some_and(|dropped| dropped.contains(partition))
             };
-            !self.topology.prefers(**node)
+            !self.topology.move_plan().prefers(**node)
                 && self.topology.moves.iter().all(drops)
                 && self.reports.get(*node).is_some_and(empty)
         };
@@ -114,37 +114,46 @@ impl<'a> MovePlanner<'a> {
     }
 
     fn may_finish(&self, partition: PartitionId) -> bool {
-        !self.topology.awaits_probation(partition)
+        !self.topology.learners().delay_move(partition)
             && !self.goes_to_closing(partition)
             && self.is_copied(partition)
             && self
                 .topology
+                .waivers()
                 .stranded_in(partition, self.reports)
                 .is_empty()
     }
 
     fn goes_to_closing(&self, partition: PartitionId) -> bool {
         let is_closing = |node| self.reports.get(&node).is_some_and(|report| report.closing);
-        self.topology.copiers(partition).into_iter().any(is_closing)
+        self.topology
+            .move_plan()
+            .copiers(partition)
+            .into_iter()
+            .any(is_closing)
     }
 
-    /// Counts the partitions that must move before a member is ready. A newcomer only has to copy its own.
+    /// Counts the partitions that must move before a member is ready. A learner only has to copy its own.
     #[must_use]
     pub fn pending(&self, node: NodeNumber) -> usize {
         let is_pending = |partition: &PartitionId| {
-            if !self.topology.awaits_probation(*partition) {
+            if !self.topology.learners().delay_move(*partition) {
                 return true;
             }
             let is_copied = self.topology.is_joint(*partition) && self.is_copied(*partition);
-            self.topology.is_on_probation(node)
-                && self.topology.copiers(*partition).contains(&node)
+            self.topology.learners().contains(node)
+                && self
+                    .topology
+                    .move_plan()
+                    .copiers(*partition)
+                    .contains(&node)
                 && !is_copied
         };
         self.topology
             .moves
             .keys()
             .copied()
-            .chain(self.topology.waiting())
+            .chain(self.topology.move_plan().waiting())
             .filter(is_pending)
             .count()
     }
@@ -167,18 +176,28 @@ impl<'a> MovePlanner<'a> {
         if self.topology.buckets.values().any(is_strong) && !self.reports.values().any(agreed) {
             return false;
         }
-        self.topology.copiers(partition).iter().all(copied)
+        self.topology
+            .move_plan()
+            .copiers(partition)
+            .iter()
+            .all(copied)
             && self.topology.kinds(partition).into_iter().all(|bucket| {
                 let replicas = self.topology.replica_set(partition, bucket);
-                self.topology.is_met(&replicas.present(), &confirmed)
-                    && self.topology.is_met(&replicas.following(), &confirmed)
+                self.topology
+                    .quorums()
+                    .is_met(&replicas.present(), &confirmed)
+                    && self
+                        .topology
+                        .quorums()
+                        .is_met(&replicas.following(), &confirmed)
             })
     }
 
     /// Whether the moves leave room for requests. Ephemeral members have only seconds to come and go.
     #[must_use]
     pub fn is_paced(&self) -> bool {
-        !self.topology.has_ephemeral_members() && self.reports.values().any(|report| report.busy)
+        !self.topology.membership().has_ephemeral_members()
+            && self.reports.values().any(|report| report.busy)
     }
 
     /// Returns the partitions that can start to move, given that those in `ending` finish now.
@@ -195,7 +214,7 @@ impl<'a> MovePlanner<'a> {
         } else {
             u32::MAX
         };
-        let waiting: Vec<_> = self.topology.waiting().collect();
+        let waiting: Vec<_> = self.topology.move_plan().waiting().collect();
         if waiting.is_empty() {
             return BTreeSet::new();
         }
@@ -204,13 +223,13 @@ impl<'a> MovePlanner<'a> {
             .joint_partitions()
             .filter(|partition| !ending.contains(partition))
         {
-            for node in self.topology.copiers(partition) {
+            for node in self.topology.move_plan().copiers(partition) {
                 *taken.entry(node).or_default() += 1;
             }
         }
         let mut start = BTreeSet::new();
         for partition in waiting {
-            let copiers = self.topology.copiers(partition);
+            let copiers = self.topology.move_plan().copiers(partition);
             let full = |node: &NodeNumber| taken.get(node).is_some_and(|count| *count >= taken_max);
             if start.len() >= started_max as usize {
                 break;
@@ -237,13 +256,13 @@ impl<'a> MovePlanner<'a> {
     /// may be skipped.
     fn may_start(&self, partition: PartitionId) -> bool {
         let answers = |node| self.reports.contains_key(&node);
-        // Beside a silent owner, requests would depend on the newcomer.
-        let needs_newcomer = self.topology.awaits_probation(partition)
+        // Beside a silent owner, requests would depend on the learner.
+        let needs_learner = self.topology.learners().delay_move(partition)
             && !self.topology.holders(partition).into_iter().all(answers);
-        if needs_newcomer || self.goes_to_closing(partition) {
+        if needs_learner || self.goes_to_closing(partition) {
             return false;
         }
-        let copiers = self.topology.copiers(partition);
+        let copiers = self.topology.move_plan().copiers(partition);
         let has_copiers = copiers
             .into_iter()
             .all(|node| answers(node) || self.may_skip(node, partition));
@@ -251,7 +270,7 @@ impl<'a> MovePlanner<'a> {
             && self.topology.kinds(partition).into_iter().all(|bucket| {
                 let present = self.topology.replica_set(partition, bucket).present();
                 let is_there = |node| answers(node) && !self.is_given_up(&present, node);
-                self.topology.is_met(
+                self.topology.quorums().is_met(
                     &self.topology.replica_set(partition, bucket).following(),
                     &is_there,
                 )
@@ -265,10 +284,10 @@ impl<'a> MovePlanner<'a> {
         let is_unservable = |partition: PartitionId, bucket: &BucketSettings| {
             let present = self.topology.replica_set(partition, bucket).present();
             let is_there = |node| !self.is_given_up(&present, node);
-            !self.topology.is_met(
+            !self.topology.quorums().is_met(
                 &self.topology.replica_set(partition, bucket).following(),
                 &is_there,
-            ) && self.topology.is_met(&present, &is_there)
+            ) && self.topology.quorums().is_met(&present, &is_there)
         };
         self.joint_partitions()
             .filter(|p| {
@@ -291,6 +310,7 @@ impl<'a> MovePlanner<'a> {
             };
             for node in self
                 .topology
+                .move_plan()
                 .copiers(partition)
                 .into_iter()
                 .filter(is_awaited)
@@ -348,6 +368,7 @@ impl<'a> MovePlanner<'a> {
                 .get(&owner)
                 .is_some_and(|report| report.down.contains(&node))
         };
-        present.iter().any(|owner| says(*owner)) && self.topology.has_majority(present, &says)
+        present.iter().any(|owner| says(*owner))
+            && self.topology.quorums().has_majority(present, &says)
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::next_epoch::NextEpoch;
 use super::preference::Nodes;
 use super::shard::ShardId;
-use super::{Kind, Topology, majority, voters};
+use super::{Kind, Topology};
 use ringkeep_base::ids::Time;
 use ringkeep_base::{BucketId, Epoch, Error, ErrorKind, NodeNumber, PartitionId, Result, planted};
 
@@ -46,7 +46,7 @@ impl Recovery {
         let is_needed = |shard: &ShardId| {
             let mut owners = topology.present_owners(*shard).unwrap_or_default();
             owners.retain(|owner| !self.dead.contains(owner) && !topology.is_removed(*owner));
-            topology.awaits_load(*shard) || self.lost.get(shard) == Some(&owners)
+            topology.loads().awaits_load(*shard) || self.lost.get(shard) == Some(&owners)
         };
         if lost.iter().all(is_examined) && self.loading.iter().flatten().all(is_needed) {
             return Ok(());
@@ -57,6 +57,13 @@ impl Recovery {
 }
 
 impl Topology {
+    /// See [`Loads`].
+    #[must_use]
+    #[inline]
+    pub fn loads(&self) -> Loads<'_> {
+        Loads { topology: self }
+    }
+
     /// The shards that a member owns, or is about to.
     #[must_use]
     pub fn shards_of(&self, member: NodeNumber) -> BTreeSet<ShardId> {
@@ -72,20 +79,6 @@ impl Topology {
         shards
     }
 
-    /// Whether the voters lack a majority without these members.
-    #[must_use]
-    pub fn lacks_voters(&self, missing: &BTreeSet<NodeNumber>) -> bool {
-        let voters = self.voters.iter().filter(|voter| !missing.contains(voter));
-        voters.count() < majority(self.voters.len())
-    }
-
-    /// Whether an earlier removal may still need the archive for a shard. A load of any other one needs a new plan,
-    /// because it would undo writes.
-    #[must_use]
-    pub fn awaits_load(&self, shard: ShardId) -> bool {
-        self.is_loading(shard) || self.needs_waiver(shard)
-    }
-
     /// `None` for a shard that does not exist.
     #[must_use]
     pub fn present_owners(&self, shard: ShardId) -> Option<Nodes> {
@@ -95,36 +88,46 @@ impl Topology {
         let bucket = self.buckets.get(&shard.bucket)?;
         Some(self.replica_set(shard.partition, bucket).present())
     }
+}
 
-    /// Whether all present owners of a shard are removed.
+/// The shards that take their keys from an archive or a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct Loads<'a> {
+    topology: &'a Topology,
+}
+
+impl Loads<'_> {
+    /// Whether an earlier removal may still need the archive for a shard. A load of any other one needs a new plan,
+    /// because it would undo writes.
     #[must_use]
-    pub fn is_ownerless(&self, shard: ShardId) -> bool {
-        let owners = self.present_owners(shard);
-        owners.is_some_and(|owners| owners.iter().all(|owner| self.is_removed(*owner)))
+    pub fn awaits_load(self, shard: ShardId) -> bool {
+        self.is_loading(shard) || self.topology.waivers().needs_waiver(shard)
     }
 
     /// Whether a shard takes the keys of the archive, or is emptied. In a new cluster, all shards do the former.
     #[must_use]
-    pub fn is_loading(&self, shard: ShardId) -> bool {
-        self.opening || self.loading.contains(&shard) || self.emptying.contains(&shard)
+    pub fn is_loading(self, shard: ShardId) -> bool {
+        self.topology.opening
+            || self.topology.loading.contains(&shard)
+            || self.topology.emptying.contains(&shard)
     }
 
     /// Whether a shard takes restored keys: from the archive, or in an operator's restore.
     #[must_use]
-    pub fn is_restoring(&self, shard: ShardId) -> bool {
-        !self.restoring.is_empty() || self.is_loading(shard)
+    pub fn is_restoring(self, shard: ShardId) -> bool {
+        !self.topology.restoring.is_empty() || self.is_loading(shard)
     }
 
     /// Whether this new cluster has still to take the buckets of its archive.
     #[must_use]
-    pub fn may_inherit(&self) -> bool {
-        self.opening && self.generation <= 1
+    pub fn may_inherit(self) -> bool {
+        self.topology.opening && self.topology.generation <= 1
     }
 
     /// Whether any shard takes the keys of the archive.
     #[must_use]
-    pub fn is_loading_any(&self) -> bool {
-        self.opening || !self.loading.is_empty()
+    pub fn is_loading_any(self) -> bool {
+        self.topology.opening || !self.topology.loading.is_empty()
     }
 
     /// Refuses the requests of applications while a shard is loaded or emptied after a loss.
@@ -132,9 +135,9 @@ impl Topology {
     /// # Errors
     /// `QuorumUnavailable`.
     #[inline]
-    pub fn check_loaded(&self, partition: PartitionId, bucket: BucketId) -> Result<()> {
+    pub fn check_loaded(self, partition: PartitionId, bucket: BucketId) -> Result<()> {
         let shard = ShardId { partition, bucket };
-        if !self.loading.contains(&shard) && !self.emptying.contains(&shard) {
+        if !self.topology.loading.contains(&shard) && !self.topology.emptying.contains(&shard) {
             return Ok(());
         }
         let text = format!(
@@ -147,30 +150,9 @@ impl Topology {
     ///
     /// # Errors
     /// `QuorumUnavailable`.
-    pub fn check_range_loaded(&self, bucket: BucketId, prefix: &[u8]) -> Result<()> {
-        let mut partitions = self.partitions_with(bucket, prefix);
+    pub fn check_range_loaded(self, bucket: BucketId, prefix: &[u8]) -> Result<()> {
+        let mut partitions = self.topology.partitions_with(bucket, prefix);
         partitions.try_for_each(|partition| self.check_loaded(partition, bucket))
-    }
-
-    /// Returns the first epoch of a new era without the dead. `by` starts it, and only members in `reached` vote.
-    /// It also comes after the era of `above`.
-    ///
-    /// # Errors
-    /// Those of `with_era` and `with_recovery`.
-    pub fn with_era_after(
-        &self,
-        recovery: &Recovery,
-        by: NodeNumber,
-        reached: &BTreeSet<NodeNumber>,
-        above: Epoch,
-    ) -> Result<Self> {
-        let mut next = NextEpoch(self.with_any_era(by, reached, above)?).with_recovery(recovery)?;
-        // The era lacks the members that have joined in the epochs which it undoes.
-        next.forced = next.epoch;
-        let mut remaining = next.remaining_members();
-        remaining.retain(|node, _| reached.contains(node));
-        next.voters = voters::choose(&next.voters, &remaining, &|_| true);
-        Ok(next.with_upgrade_wait_checked().with_newcomers_placed())
     }
 }
 

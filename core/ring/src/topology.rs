@@ -7,10 +7,12 @@ use std::fmt;
 
 use smallvec::SmallVec;
 
+use super::buckets::check_buckets;
+use super::member::Member;
 use super::next_epoch::NextEpoch;
 use ringkeep_base::ids::Time;
 use ringkeep_base::{
-    BucketId, Capabilities, ClusterId, CollectMap, Epoch, Error, NodeNumber, PartitionId, Result,
+    BucketId, ClusterId, CollectMap, Epoch, Error, NodeNumber, PartitionId, Result,
 };
 
 use super::bucket::{BucketSettings, validate_data_centre};
@@ -31,81 +33,6 @@ pub const EPOCH_MAX: u64 = 1 << 62;
 
 /// Maximum number of data centres. Each lists nodes for all partitions, and a topology must fit a frame.
 pub const DATA_CENTRES_MAX: usize = 16;
-
-/// Maximum length of a node id in bytes.
-pub const NODE_ID_BYTES_MAX: usize = 26;
-
-/// Maximum capacity of a member.
-pub const CAPACITY_MAX: f64 = 1_000.0;
-
-/// A member of the cluster.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Member {
-    /// Node number, from 1. Numbers are never reused.
-    pub number: NodeNumber,
-    /// Stable id that the node generated with its data directory: 1 to 26 letters and digits.
-    pub id: String,
-    /// Location of the node.
-    pub location: Location,
-    /// Relative share of partitions, above 0 and at most 1,000.
-    pub capacity: f64,
-    /// Whether the node stores its state on disk. Memory nodes vote only if there are no durable ones.
-    pub durable: bool,
-    /// The versions and features that the node supports.
-    pub capabilities: Capabilities,
-    /// Whether the others may remove the node when it stays away.
-    pub ephemeral: bool,
-    /// Whether it is a newcomer: an ephemeral member that copies partitions, but neither owns nor votes yet.
-    pub on_probation: bool,
-    /// The hash of the boot id with which an ephemeral member has joined. 0 if unknown.
-    pub machine: u64,
-    /// The last epoch in which it became an owner without the data, in a move or a load. Default: never.
-    pub skipped: Epoch,
-}
-
-impl Member {
-    /// Creates a durable member with capacity 1 that supports all versions. Number and location are not set.
-    #[must_use]
-    pub fn named(id: impl Into<String>) -> Self {
-        Self {
-            number: NodeNumber(0),
-            id: id.into(),
-            location: Location::default(),
-            capacity: 1.0,
-            durable: true,
-            capabilities: Capabilities::ALL,
-            ephemeral: false,
-            on_probation: false,
-            machine: 0,
-            skipped: Epoch::default(),
-        }
-    }
-
-    /// Checks all values except the number.
-    ///
-    /// # Errors
-    /// `InvalidArgument` for the first invalid value.
-    pub fn validate(&self) -> Result<()> {
-        let plain = self
-            .id
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_');
-        if self.id.is_empty() || self.id.len() > NODE_ID_BYTES_MAX || !plain {
-            return Err(Error::invalid(format!(
-                "node id of {} bytes is not 1 to {NODE_ID_BYTES_MAX} letters and digits",
-                self.id.len()
-            )));
-        }
-        if !(self.capacity > 0.0 && self.capacity <= CAPACITY_MAX) {
-            return Err(Error::invalid(format!(
-                "capacity={} is not above 0 and at most {CAPACITY_MAX}: give the node's size relative \
-                    to the others, such as 1 or 2",
-                self.capacity
-            )));
-        }
-        Ok(())
-    }
-}
 
 /// The cluster's configuration in one epoch.
 #[derive(Clone, PartialEq)]
@@ -301,7 +228,7 @@ impl Topology {
                 ..self.epoch
             },
             waived: waived
-                .filter(|shard| self.has_removed_owner(*shard))
+                .filter(|shard| self.waivers().has_removed_owner(*shard))
                 .collect(),
             ..self.clone()
         })
@@ -438,115 +365,11 @@ impl Topology {
                 "the epochs of change do not fit the partitions",
             ));
         }
-        self.check_members()?;
+        check_members(self)?;
         check_data_centres(&self.members)?;
-        self.check_placement(&self.placement, partitions)?;
-        self.check_moves(partitions)?;
-        self.check_buckets()
-    }
-
-    fn check_members(&self) -> Result<()> {
-        if self.members.is_empty() || self.members.len() > MEMBERS_MAX {
-            return Err(Error::invalid(format!(
-                "{} members, not 1 to {MEMBERS_MAX}",
-                self.members.len()
-            )));
-        }
-        let mut ids = BTreeSet::new();
-        for (number, member) in &self.members {
-            member.validate()?;
-            if !self.is_removed(*number) {
-                self.check_capabilities(member.capabilities)?;
-            }
-            if *number != member.number || number.0 == 0 || number.0 >= self.next_node {
-                return Err(Error::invalid(format!(
-                    "member number {number} is out of order"
-                )));
-            }
-            if !ids.insert(&member.id) {
-                return Err(Error::invalid(format!(
-                    "two members have the id {}",
-                    member.id
-                )));
-            }
-        }
-        let distinct: BTreeSet<_> = self.voters.iter().collect();
-        let known = self
-            .voters
-            .iter()
-            .all(|voter| self.members.contains_key(voter));
-        if self.voters.is_empty()
-            || self.voters.len() > VOTERS_MAX
-            || distinct.len() != self.voters.len()
-            || !known
-        {
-            return Err(Error::invalid("the voters are not 1 to 5 distinct members"));
-        }
-        Ok(())
-    }
-
-    /// All rows of a placement have the same length, except during moves, when old and new rows are mixed.
-    pub(super) fn check_placement(&self, placement: &Placement, partitions: usize) -> Result<()> {
-        let lists = &placement.lists;
-        let regular = self.target.is_none();
-        if lists.is_empty() || lists.len() > self.members.len() {
-            return Err(Error::invalid(
-                "the placement has no data centre, or more than members",
-            ));
-        }
-        for (name, lists) in lists {
-            validate_data_centre(name)?;
-            let length = lists.first().map_or(0, Vec::len);
-            if lists.len() != partitions || (regular && length == 0) {
-                return Err(Error::invalid(format!(
-                    "the lists of data centre {name:?} have the wrong length"
-                )));
-            }
-            for list in lists {
-                let distinct: BTreeSet<_> = list.iter().collect();
-                let known = list.iter().all(|node| {
-                    self.members
-                        .get(node)
-                        .is_some_and(|member| member.location.data_centre() == name)
-                });
-                let fits = list.len() <= POSITIONS_MAX && (!regular || list.len() == length);
-                if !fits || distinct.len() != list.len() || !known {
-                    return Err(Error::invalid(format!(
-                        "a list of data centre {name:?} is not distinct members of it"
-                    )));
-                }
-            }
-        }
-        self.check_order(placement, partitions)
-    }
-
-    fn check_order(&self, placement: &Placement, partitions: usize) -> Result<()> {
-        let lists = &placement.lists;
-        let order = &placement.order;
-        let fault = || Error::invalid("the order of data centres does not fit their lists");
-        if lists.len() == 1 && order.is_empty() {
-            let empty = lists.values().flatten().any(Vec::is_empty);
-            return if empty { Err(fault()) } else { Ok(()) };
-        }
-        let sound = |(at, row): (usize, &Vec<u16>)| {
-            let lengths: Vec<usize> = lists
-                .values()
-                .map(|lists| lists.get(at).map_or(0, Vec::len))
-                .collect();
-            let length = lengths.iter().sum::<usize>().min(POSITIONS_MAX);
-            row.len() == length
-                && length > 0
-                && row.iter().all(|index| {
-                    let taken = row.iter().filter(|other| *other == index).count();
-                    lengths
-                        .get(usize::from(*index))
-                        .is_some_and(|length| taken <= *length)
-                })
-        };
-        if lists.len() == 1 || order.len() != partitions || !order.iter().enumerate().all(sound) {
-            return Err(fault());
-        }
-        Ok(())
+        check_placement(self, &self.placement, partitions)?;
+        check_moves(self, partitions)?;
+        check_buckets(self)
     }
 }
 
@@ -570,6 +393,149 @@ fn check_partitions(partitions: u32) -> Result<()> {
             "partitions={partitions} is not a power of two up to {PARTITIONS_MAX}: leave it out for the \
                 default"
         )));
+    }
+    Ok(())
+}
+
+/// Checks the moves of a record from a peer or from disk.
+fn check_moves(topology: &Topology, partitions: usize) -> Result<()> {
+    if let Some(target) = &topology.target {
+        check_placement(topology, target, partitions)?;
+        if target.names() != topology.placement.names() {
+            return Err(Error::invalid(
+                "the target has other data centres than the placement",
+            ));
+        }
+    }
+    for (partition, stage) in &topology.moves {
+        let fits = match stage {
+            Stage::Joint => topology.target.is_some() || topology.move_plan().differs(*partition),
+            Stage::Dropping(leavers) => {
+                !leavers.is_empty()
+                    && leavers
+                        .iter()
+                        .all(|node| topology.members.contains_key(node))
+            }
+        };
+        if usize::from(partition.0) >= partitions || !fits {
+            return Err(Error::invalid(format!(
+                "the move of partition {partition} does not fit"
+            )));
+        }
+    }
+    let mut going = topology.departing.keys().chain(topology.relocating.keys());
+    let known = going.all(|node| topology.members.contains_key(node));
+    if !known || topology.membership().staying_members().is_empty() {
+        return Err(Error::invalid(
+            "a leaving node is not a member, or no member would remain",
+        ));
+    }
+    Ok(())
+}
+
+fn check_members(topology: &Topology) -> Result<()> {
+    if topology.members.is_empty() || topology.members.len() > MEMBERS_MAX {
+        return Err(Error::invalid(format!(
+            "{} members, not 1 to {MEMBERS_MAX}",
+            topology.members.len()
+        )));
+    }
+    let mut ids = BTreeSet::new();
+    for (number, member) in &topology.members {
+        member.validate()?;
+        if !topology.is_removed(*number) {
+            topology
+                .compatibility()
+                .check_capabilities(member.capabilities)?;
+        }
+        if *number != member.number || number.0 == 0 || number.0 >= topology.next_node {
+            return Err(Error::invalid(format!(
+                "member number {number} is out of order"
+            )));
+        }
+        if !ids.insert(&member.id) {
+            return Err(Error::invalid(format!(
+                "two members have the id {}",
+                member.id
+            )));
+        }
+    }
+    let distinct: BTreeSet<_> = topology.voters.iter().collect();
+    let known = topology
+        .voters
+        .iter()
+        .all(|voter| topology.members.contains_key(voter));
+    if topology.voters.is_empty()
+        || topology.voters.len() > VOTERS_MAX
+        || distinct.len() != topology.voters.len()
+        || !known
+    {
+        return Err(Error::invalid("the voters are not 1 to 5 distinct members"));
+    }
+    Ok(())
+}
+
+/// All rows of a placement have the same length, except during moves, when old and new rows are mixed.
+fn check_placement(topology: &Topology, placement: &Placement, partitions: usize) -> Result<()> {
+    let lists = &placement.lists;
+    let regular = topology.target.is_none();
+    if lists.is_empty() || lists.len() > topology.members.len() {
+        return Err(Error::invalid(
+            "the placement has no data centre, or more than members",
+        ));
+    }
+    for (name, lists) in lists {
+        validate_data_centre(name)?;
+        let length = lists.first().map_or(0, Vec::len);
+        if lists.len() != partitions || (regular && length == 0) {
+            return Err(Error::invalid(format!(
+                "the lists of data centre {name:?} have the wrong length"
+            )));
+        }
+        for list in lists {
+            let distinct: BTreeSet<_> = list.iter().collect();
+            let known = list.iter().all(|node| {
+                topology
+                    .members
+                    .get(node)
+                    .is_some_and(|member| member.location.data_centre() == name)
+            });
+            let fits = list.len() <= POSITIONS_MAX && (!regular || list.len() == length);
+            if !fits || distinct.len() != list.len() || !known {
+                return Err(Error::invalid(format!(
+                    "a list of data centre {name:?} is not distinct members of it"
+                )));
+            }
+        }
+    }
+    check_order(placement, partitions)
+}
+
+fn check_order(placement: &Placement, partitions: usize) -> Result<()> {
+    let lists = &placement.lists;
+    let order = &placement.order;
+    let fault = || Error::invalid("the order of data centres does not fit their lists");
+    if lists.len() == 1 && order.is_empty() {
+        let empty = lists.values().flatten().any(Vec::is_empty);
+        return if empty { Err(fault()) } else { Ok(()) };
+    }
+    let sound = |(at, row): (usize, &Vec<u16>)| {
+        let lengths: Vec<usize> = lists
+            .values()
+            .map(|lists| lists.get(at).map_or(0, Vec::len))
+            .collect();
+        let length = lengths.iter().sum::<usize>().min(POSITIONS_MAX);
+        row.len() == length
+            && length > 0
+            && row.iter().all(|index| {
+                let taken = row.iter().filter(|other| *other == index).count();
+                lengths
+                    .get(usize::from(*index))
+                    .is_some_and(|length| taken <= *length)
+            })
+    };
+    if lists.len() == 1 || order.len() != partitions || !order.iter().enumerate().all(sound) {
+        return Err(fault());
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ impl Transition<'_> {
     #[must_use]
     pub fn undone_shards(self, member: NodeNumber) -> BTreeSet<ShardId> {
         let Self { before, next } = self;
-        if !next.gave_up(before) {
+        if !next.eras().gave_up(before) {
             return BTreeSet::new();
         }
         let mut shards = before.shards_of(member);
@@ -50,13 +50,13 @@ impl Transition<'_> {
     pub fn forked_shards(self, member: NodeNumber) -> BTreeSet<ShardId> {
         let Self { before, next } = self;
         planted!(ForkedReplicasCount => return BTreeSet::new());
-        if !next.gave_up(before) {
+        if !next.eras().gave_up(before) {
             return BTreeSet::new();
         }
         let is_forked = |shard: &ShardId| {
             let loss = before.losses.get(shard);
-            let is_undone =
-                loss.is_some_and(|loss| next.has_undone(*loss)) || loss > next.losses.get(shard);
+            let is_undone = loss.is_some_and(|loss| next.eras().has_undone(*loss))
+                || loss > next.losses.get(shard);
             let bucket = next.buckets.get(&shard.bucket);
             is_undone && bucket.is_some_and(|bucket| bucket.max_bytes.is_none())
         };
@@ -71,7 +71,7 @@ impl Transition<'_> {
     pub fn regained_shards(self, member: NodeNumber) -> BTreeSet<ShardId> {
         let Self { before, next } = self;
         planted!(RegainedShardsCount => return BTreeSet::new());
-        if !next.gave_up(before) {
+        if !next.eras().gave_up(before) {
             return BTreeSet::new();
         }
         let is_regained = |shard: ShardId| {
@@ -81,7 +81,7 @@ impl Transition<'_> {
                     .map(|owners| owners.contains(&member))
             };
             let is_gone = owns(before) == Some(false) || before.has_dropped(shard.bucket);
-            owns(next) == Some(true) && is_gone && !next.is_loading(shard)
+            owns(next) == Some(true) && is_gone && !next.loads().is_loading(shard)
         };
         let mut shards = next.shards_of(member);
         shards.retain(|shard| is_regained(*shard));
@@ -127,7 +127,7 @@ impl Transition<'_> {
     pub fn may_have_lost(self, shard: ShardId) -> bool {
         let Self { before, next } = self;
         next.cluster != before.cluster
-            || next.gave_up(before)
+            || next.eras().gave_up(before)
             || next.operator_era > before.epoch.era
             || next.losses.get(&shard) > Some(&before.epoch)
     }

@@ -1,4 +1,4 @@
-//! Decides when a newcomer is promoted, and when a silent ephemeral member is removed. No decision loses data.
+//! Decides when a learner is promoted, and when a silent ephemeral member is removed. No decision loses data.
 //! `tests/models/src/turnover.rs` tries them in every order, and decision 0061 has the reasons.
 
 use std::cmp::Reverse;
@@ -16,7 +16,7 @@ use ringkeep_base::{Epoch, NodeNumber, Settings};
 pub struct Turnover {
     /// That epoch.
     pub base: Epoch,
-    /// The newcomers whose probation ends.
+    /// The learners whose probation ends.
     pub promoted: BTreeSet<NodeNumber>,
     /// A member that does not answer.
     pub removed: Option<NodeNumber>,
@@ -49,31 +49,31 @@ impl<'a> TurnoverPlanner<'a> {
         }
     }
 
-    /// The promotion of a newcomer whose probation has ended. If a member is silent, the newcomer replaces it.
+    /// The promotion of a learner whose probation has ended. If a member is silent, the learner replaces it.
     /// Otherwise it must have been ready during the whole probation, or be needed as a third member. The application
     /// starts only once its node is ready, and the probation should show whether that application crashes.
     #[must_use]
-    pub fn after_probation(&self, newcomer: NodeNumber, was_ready: bool) -> Option<Turnover> {
-        if !self.stays(newcomer) {
+    pub fn after_probation(&self, learner: NodeNumber, was_ready: bool) -> Option<Turnover> {
+        if !self.stays(learner) {
             return None;
         }
-        let proven = self.topology.full_members();
+        let proven = self.topology.membership().full_members();
         let silent: Vec<_> = proven
             .iter()
             .filter(|member| self.is_silent(member))
             .collect();
         if silent.is_empty() {
-            return (was_ready || self.topology.lacks_third_member())
-                .then(|| self.turnover([newcomer], None));
+            return (was_ready || self.topology.membership().lacks_third_member())
+                .then(|| self.turnover([learner], None));
         }
         let replaced = silent
             .into_iter()
             .find(|member| self.may_remove(member, self.patience()))?;
-        Some(self.turnover([newcomer], Some(replaced.number)))
+        Some(self.turnover([learner], Some(replaced.number)))
     }
 
-    /// The change that closing members need so that others can take their data. It promotes newcomers if there are too
-    /// few members for all copies. Otherwise it removes a dead member, and promotes a newcomer in its place if necessary.
+    /// The change that closing members need so that others can take their data. It promotes learners if there are too
+    /// few members for all copies. Otherwise it removes a dead member, and promotes a learner in its place if necessary.
     #[must_use]
     pub fn before_leave(&self, closing: NodeNumber) -> Option<Turnover> {
         let copies = self
@@ -83,23 +83,23 @@ impl<'a> TurnoverPlanner<'a> {
             .map(|bucket| bucket.n.total())
             .fold(COPIES_MIN, usize::max);
         let places = self.staying_proven();
-        let mut silent = self.topology.full_members();
+        let mut silent = self.topology.membership().full_members();
         silent.retain(|member| self.is_silent(member));
-        let mut newcomers = self.newcomers();
-        // A silent member still counts. A newcomer beside it would take copies away from the members that answer.
+        let mut learners = self.learners();
+        // A silent member still counts. A learner beside it would take copies away from the members that answer.
         let vacant = copies.saturating_sub(places + silent.len());
-        if vacant > 0 && !newcomers.is_empty() {
-            newcomers.truncate(vacant);
+        if vacant > 0 && !learners.is_empty() {
+            learners.truncate(vacant);
             return Some(Turnover {
                 leaving: Some(closing),
-                ..self.turnover(newcomers, None)
+                ..self.turnover(learners, None)
             });
         }
         let dead = silent
             .into_iter()
             .find(|member| self.may_remove(member, DEAD_AFTER))?;
         let successor = if places < copies {
-            newcomers.first().copied()
+            learners.first().copied()
         } else {
             None
         };
@@ -107,12 +107,13 @@ impl<'a> TurnoverPlanner<'a> {
         (successor.is_some() || places == 1).then(|| self.turnover(successor, Some(dead.number)))
     }
 
-    /// The newcomers that answer and stay. Those that have copied most come first.
-    fn newcomers(&self) -> Vec<NodeNumber> {
-        let mut newcomers: Vec<_> = self.reports.iter().collect();
-        newcomers.retain(|(node, _)| self.topology.is_on_probation(**node) && self.stays(**node));
-        newcomers.sort_by_key(|(_, report)| Reverse(report.stored_bytes));
-        newcomers.into_iter().map(|(node, _)| *node).collect()
+    /// The learners that answer and stay. Those that have copied most come first.
+    fn learners(&self) -> Vec<NodeNumber> {
+        let mut learners: Vec<_> = self.reports.iter().collect();
+        learners
+            .retain(|(node, _)| self.topology.learners().contains(**node) && self.stays(**node));
+        learners.sort_by_key(|(_, report)| Reverse(report.stored_bytes));
+        learners.into_iter().map(|(node, _)| *node).collect()
     }
 
     /// The removal of a member that has been silent for too long, if the cluster can do without it.
@@ -120,7 +121,7 @@ impl<'a> TurnoverPlanner<'a> {
     pub fn after_silence(&self) -> Option<Turnover> {
         let has_enough = self.staying_proven() >= members_min(self.settings);
         let is_due = |member: &&Member| {
-            if member.on_probation || self.topology.departing.contains_key(&member.number) {
+            if member.is_learner || self.topology.departing.contains_key(&member.number) {
                 return self.may_remove(member, self.patience());
             }
             has_enough
@@ -151,7 +152,7 @@ impl<'a> TurnoverPlanner<'a> {
         }
     }
 
-    /// How long a member must be silent before a newcomer replaces it. It may return soon: a web server such as
+    /// How long a member must be silent before a learner replaces it. It may return soon: a web server such as
     /// gunicorn restarts the worker process that runs the node.
     fn patience(&self) -> Duration {
         let probation = Duration::from_millis(self.settings.probation_ms);
@@ -171,6 +172,7 @@ impl<'a> TurnoverPlanner<'a> {
     /// Counts the full members that answer and stay.
     fn staying_proven(&self) -> usize {
         self.topology
+            .membership()
             .full_members()
             .iter()
             .filter(|member| self.stays(member.number))

@@ -5,7 +5,8 @@
 use super::next_epoch::NextEpoch;
 use ringkeep_base::{Capabilities, Error, ErrorKind, Result, VersionRange};
 
-use super::topology::{Member, Topology};
+use super::member::Member;
+use super::topology::Topology;
 
 /// The remedy for a node without the commands of Redis.
 pub const ENABLE_REDIS: &str =
@@ -17,7 +18,7 @@ impl NextEpoch {
     /// # Errors
     /// `InvalidArgument` for an unknown member, `VersionMismatch` if it lacks one that the cluster uses.
     pub fn with_capabilities(self, id: &str, capabilities: Capabilities) -> Result<Topology> {
-        self.check_capabilities(capabilities)?;
+        self.compatibility().check_capabilities(capabilities)?;
         let mut next = self;
         let Some(member) = next.members.values_mut().find(|member| member.id == id) else {
             return Err(Error::invalid(format!(
@@ -36,7 +37,7 @@ impl NextEpoch {
         if version <= self.version {
             return Ok(());
         }
-        if let Some(member) = self.members_without(version).first() {
+        if let Some(member) = self.compatibility().members_without(version).first() {
             let text = format!(
                 "member {} does not support version {version}: upgrade it, or remove it",
                 member.id
@@ -71,7 +72,7 @@ impl NextEpoch {
     /// # Errors
     /// The same as for `check_members_run_redis`.
     pub fn with_redis(self) -> Result<Topology> {
-        self.check_members_run_redis()?;
+        self.compatibility().check_members_run_redis()?;
         Ok(Topology {
             uses_redis: true,
             ..self.0
@@ -80,12 +81,36 @@ impl NextEpoch {
 }
 
 impl Topology {
+    /// See [`Compatibility`].
+    #[must_use]
+    #[inline]
+    pub fn compatibility(&self) -> Compatibility<'_> {
+        Compatibility { topology: self }
+    }
+
+    /// Lets the wait for the next version begin again if a member lacks it, such as after a rollback.
+    #[must_use]
+    pub fn with_upgrade_wait_checked(mut self) -> Self {
+        if self.compatibility().pending_version().is_none() {
+            self.upgrade_waited_ms = 0;
+        }
+        self
+    }
+}
+
+/// The versions and features that the members support.
+#[derive(Clone, Copy, Debug)]
+pub struct Compatibility<'a> {
+    topology: &'a Topology,
+}
+
+impl<'a> Compatibility<'a> {
     /// Checks that a node supports the version and the features in use.
     ///
     /// # Errors
     /// `VersionMismatch` with instructions.
-    pub fn check_capabilities(&self, capabilities: Capabilities) -> Result<()> {
-        if self.uses_redis && !capabilities.redis {
+    pub fn check_capabilities(self, capabilities: Capabilities) -> Result<()> {
+        if self.topology.uses_redis && !capabilities.redis {
             let text = format!(
                 "the cluster uses Redis commands, and this node was built without them: {ENABLE_REDIS}"
             );
@@ -98,9 +123,9 @@ impl Topology {
     ///
     /// # Errors
     /// `VersionMismatch` with the id of a member that does not.
-    pub fn check_members_run_redis(&self) -> Result<()> {
-        for member in self.members.values() {
-            if !member.capabilities.redis && !self.is_removed(member.number) {
+    pub fn check_members_run_redis(self) -> Result<()> {
+        for member in self.topology.members.values() {
+            if !member.capabilities.redis && !self.topology.is_removed(member.number) {
                 let text = format!(
                     "member {} was built without Redis commands: {ENABLE_REDIS}, or let it leave",
                     member.id
@@ -111,8 +136,8 @@ impl Topology {
         Ok(())
     }
 
-    fn check_versions(&self, versions: VersionRange) -> Result<()> {
-        let version = self.version;
+    fn check_versions(self, versions: VersionRange) -> Result<()> {
+        let version = self.topology.version;
         if versions.contains(version) {
             return Ok(());
         }
@@ -131,36 +156,28 @@ impl Topology {
 
     /// Returns the members that do not support a version. Removed members do not count, as they never return.
     #[must_use]
-    pub fn members_without(&self, version: u8) -> Vec<&Member> {
+    pub fn members_without(self, version: u8) -> Vec<&'a Member> {
         let lacks = |member: &&Member| {
-            !self.is_removed(member.number) && !member.capabilities.versions.contains(version)
+            !self.topology.is_removed(member.number)
+                && !member.capabilities.versions.contains(version)
         };
-        self.members.values().filter(lacks).collect()
+        self.topology.members.values().filter(lacks).collect()
     }
 
     /// Returns the version after the one in use, if any member supports it.
     #[must_use]
-    pub fn next_version(&self) -> Option<u8> {
-        let next = self.version.checked_add(1)?;
+    pub fn next_version(self) -> Option<u8> {
+        let next = self.topology.version.checked_add(1)?;
         let supports = |member: &Member| {
-            !self.is_removed(member.number) && member.capabilities.versions.contains(next)
+            !self.topology.is_removed(member.number) && member.capabilities.versions.contains(next)
         };
-        self.members.values().any(supports).then_some(next)
+        self.topology.members.values().any(supports).then_some(next)
     }
 
     /// Returns the version after the one in use, if all members support it.
     #[must_use]
-    pub fn pending_version(&self) -> Option<u8> {
+    pub fn pending_version(self) -> Option<u8> {
         self.next_version()
             .filter(|next| self.members_without(*next).is_empty())
-    }
-
-    /// Lets the wait for the next version begin again if a member lacks it, such as after a rollback.
-    #[must_use]
-    pub fn with_upgrade_wait_checked(mut self) -> Self {
-        if self.pending_version().is_none() {
-            self.upgrade_waited_ms = 0;
-        }
-        self
     }
 }

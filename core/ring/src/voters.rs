@@ -1,12 +1,12 @@
 //! Selects the voters that agree on topology changes: an odd number of members, up to five, spread over data centres
 //! and zones. Memory nodes lose their Paxos promises in a restart, so they vote only if there is no durable node.
-//! Members on probation vote only if a recovery has found no others.
+//! Learners vote only if a recovery has found no others.
 
 use std::collections::BTreeMap;
 
 use ringkeep_base::NodeNumber;
 
-use super::topology::Member;
+use super::member::Member;
 
 /// Maximum number of voters. Five tolerate two failures; more would only slow down agreement.
 pub const VOTERS_MAX: usize = 5;
@@ -20,7 +20,7 @@ pub fn choose(
     members: &BTreeMap<NodeNumber, Member>,
     is_up: &dyn Fn(NodeNumber) -> bool,
 ) -> Vec<NodeNumber> {
-    let rank = |member: &Member| (!member.on_probation, member.durable);
+    let rank = |member: &Member| (!member.is_learner, member.durable);
     let best = members.values().map(rank).max();
     let eligible: Vec<&Member> = members
         .values()

@@ -13,38 +13,55 @@ use super::{BucketSettings, Kind, Topology, copies_needed};
 use ringkeep_base::PartitionId;
 
 impl Topology {
+    /// See [`Waivers`].
+    #[must_use]
+    #[inline]
+    pub fn waivers(&self) -> Waivers<'_> {
+        Waivers { topology: self }
+    }
+}
+
+/// The shards that still have a removed owner, and whether they can go on.
+#[derive(Clone, Copy, Debug)]
+pub struct Waivers<'a> {
+    topology: &'a Topology,
+}
+
+impl Waivers<'_> {
     /// Whether a shard has still to move away from a removed member.
     #[must_use]
-    pub fn has_removed_owner(&self, shard: ShardId) -> bool {
-        let owners = self.present_owners(shard);
-        owners.is_some_and(|owners| owners.iter().any(|owner| self.is_removed(*owner)))
+    pub fn has_removed_owner(self, shard: ShardId) -> bool {
+        let owners = self.topology.present_owners(shard);
+        owners.is_some_and(|owners| owners.iter().any(|owner| self.topology.is_removed(*owner)))
     }
 
     /// Whether the replicas of a shard that may lack data need a waiver before they count again.
     #[must_use]
-    pub fn needs_waiver(&self, shard: ShardId) -> bool {
-        !self.departing.is_empty() && !self.waived.contains(&shard) && self.has_removed_owner(shard)
+    pub fn needs_waiver(self, shard: ShardId) -> bool {
+        !self.topology.departing.is_empty()
+            && !self.topology.waived.contains(&shard)
+            && self.has_removed_owner(shard)
     }
 
     /// Like `needs_waiver`, unless so many owners report a complete copy that the shard has all its writes.
     #[must_use]
-    pub fn may_be_stranded(&self, shard: ShardId, reports: &Reports) -> bool {
-        let Some(bucket) = self.buckets.get(&shard.bucket) else {
+    pub fn may_be_stranded(self, shard: ShardId, reports: &Reports) -> bool {
+        let Some(bucket) = self.topology.buckets.get(&shard.bucket) else {
             return false;
         };
         if !self.needs_waiver(shard) {
             return false;
         }
-        let owners = self.replica_set(shard.partition, bucket).present();
+        let owners = self.topology.replica_set(shard.partition, bucket).present();
         let answers = owners.iter().filter_map(|owner| reports.get(owner));
         let copies = answers.filter(|report| !report.lacks(shard.partition, bucket.kind));
         copies.count() < copies_needed(owners.len())
     }
 
     /// Like `needs_waiver`, for any shard of these partitions.
-    pub fn needs_waiver_in(&self, partitions: impl IntoIterator<Item = PartitionId>) -> bool {
+    pub fn needs_waiver_in(self, partitions: impl IntoIterator<Item = PartitionId>) -> bool {
         partitions.into_iter().any(|partition| {
-            let mut buckets = self.buckets.keys();
+            let mut buckets = self.topology.buckets.keys();
             buckets.any(|&bucket| self.needs_waiver(ShardId { partition, bucket }))
         })
     }
@@ -52,12 +69,12 @@ impl Topology {
     /// The stranded shards of a partition, each with its remaining owners. All of those have answered.
     #[must_use]
     pub fn stranded_in(
-        &self,
+        self,
         partition: PartitionId,
         reports: &Reports,
     ) -> BTreeMap<ShardId, Nodes> {
         let mut stranded = BTreeMap::new();
-        for bucket in self.buckets.values() {
+        for bucket in self.topology.buckets.values() {
             let shard = ShardId {
                 partition,
                 bucket: bucket.id,
@@ -69,7 +86,7 @@ impl Topology {
         stranded
     }
 
-    fn is_stranded(&self, shard: ShardId, bucket: &BucketSettings, reports: &Reports) -> bool {
+    fn is_stranded(self, shard: ShardId, bucket: &BucketSettings, reports: &Reports) -> bool {
         let owners = self.remaining_owners(shard.partition, bucket);
         let answers = Vec::from_iter(owners.iter().filter_map(|owner| reports.get(owner)));
         if answers.len() < owners.len() {
@@ -85,7 +102,11 @@ impl Topology {
             }
             Kind::Eventual => {
                 let copies = answers.into_iter().filter(|report| !lacks(report)).count();
-                let replicas = self.replica_set(shard.partition, bucket).present().len();
+                let replicas = self
+                    .topology
+                    .replica_set(shard.partition, bucket)
+                    .present()
+                    .len();
                 copies < owners.len() && copies < copies_needed(replicas)
             }
         }
@@ -93,10 +114,17 @@ impl Topology {
 
     /// The present owners that are not removed.
     #[must_use]
-    pub fn remaining_owners(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
-        let mut owners = self.replica_set(partition, bucket).present();
-        owners.retain(|owner| !self.is_removed(*owner));
+    pub fn remaining_owners(self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
+        let mut owners = self.topology.replica_set(partition, bucket).present();
+        owners.retain(|owner| !self.topology.is_removed(*owner));
         owners
+    }
+
+    /// Whether all present owners of a shard are removed.
+    #[must_use]
+    pub fn is_ownerless(self, shard: ShardId) -> bool {
+        let owners = self.topology.present_owners(shard);
+        owners.is_some_and(|owners| owners.iter().all(|owner| self.topology.is_removed(*owner)))
     }
 }
 

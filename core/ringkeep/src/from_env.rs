@@ -30,7 +30,7 @@ impl StoreSettings {
         })
     }
 
-    /// Opens the node, or connects the client. Waits until an ephemeral node is ready, unless `wait` is off.
+    /// Opens the node, or connects the client. Waits until an ephemeral node is ready, unless `wait_for_ready` is off.
     ///
     /// # Errors
     /// The same as for [`Node::open`], [`Attached::open`] and [`Client::connect`]. `InvalidArgument` if the name in

@@ -63,14 +63,12 @@ impl Bucket {
         }
     }
 
-    /// Lets operations with larger replies fail with `Detail::RepliesTooLarge`. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// Lets operations with larger replies fail with `Detail::RepliesTooLarge`.
     pub fn limit_replies(&mut self, bytes: u32) {
         self.reply_bytes_max = NonZeroU32::new(bytes.max(1));
     }
 
-    /// The limit of `limit_replies`. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// The limit of `limit_replies`.
     #[must_use]
     pub fn reply_limit(&self) -> Option<u32> {
         self.reply_bytes_max.map(NonZeroU32::get)

@@ -86,7 +86,7 @@ fn check_cluster(backend: &Arc<dyn Backend>, meant: Option<ClusterId>) -> Result
     }
 }
 
-/// Runs the operations of a store. Only for the crates of Ringkeep.
+/// Runs the operations of a store.
 #[derive(Debug)]
 pub struct Driver {
     env: Env,

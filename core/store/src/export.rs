@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, BufRead, BufWriter, Read, Write};
 
+use super::batches::run_each;
 use base64::Engine;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
@@ -184,7 +185,7 @@ impl Bucket {
                 });
                 imported.expired += expired.count() as u64;
             }
-            for written in self.import_chunk(lines).await? {
+            for written in import_chunk(self, lines).await? {
                 imported.values += written as u64;
                 imported.keys += u64::from(written > 0);
                 advance(imported.keys);
@@ -194,84 +195,87 @@ impl Bucket {
             }
         }
     }
+}
 
-    /// Returns the number of written values for each line.
-    async fn import_chunk(&self, lines: Vec<Parsed>) -> Result<Vec<usize>> {
-        let resolved = self.resolve_or_wait(self.deadline(None)?).await?;
-        if resolved.kind == Kind::Strong {
-            return self.import_strong(&resolved, &lines).await;
-        }
-        let has_siblings = resolved
-            .settings()
-            .is_none_or(|settings| settings.resolver == Resolver::Siblings);
-        let mut written = Vec::new();
-        let mut lines = lines.into_iter().peekable();
-        while lines.peek().is_some() {
-            // Lines with the same key keep their order.
-            let mut keys = BTreeSet::new();
-            let distinct: Vec<_> =
-                std::iter::from_fn(|| lines.next_if(|line| keys.insert(line.key.clone())))
-                    .collect();
-            let mut writes = stream::iter(distinct)
-                .map(|line| self.import_eventual(line, has_siblings))
-                .buffered(many::CONCURRENCY);
-            while let Some(count) = writes.next().await {
-                written.push(count?);
-            }
-        }
-        Ok(written)
+/// Returns the number of written values for each line.
+async fn import_chunk(bucket: &Bucket, lines: Vec<Parsed>) -> Result<Vec<usize>> {
+    let resolved = bucket.resolve_or_wait(bucket.deadline(None)?).await?;
+    if resolved.kind == Kind::Strong {
+        return import_strong(bucket, &resolved, &lines).await;
     }
-
-    async fn import_strong(&self, resolved: &Resolved, lines: &[Parsed]) -> Result<Vec<usize>> {
-        let mut calls = Vec::new();
-        let mut numbers = Vec::new();
-        for line in lines {
-            for value in &line.values {
-                let put = Call::put(
-                    line.key.clone(),
-                    value.bytes.clone(),
-                    expiry(Some(ttl_of(value))),
-                );
-                calls.push(resolved.sparing_collections(put));
-                numbers.push(line.number);
-            }
+    let has_siblings = resolved
+        .settings()
+        .is_none_or(|settings| settings.resolver == Resolver::Siblings);
+    let mut written = Vec::new();
+    let mut lines = lines.into_iter().peekable();
+    while lines.peek().is_some() {
+        // Lines with the same key keep their order.
+        let mut keys = BTreeSet::new();
+        let distinct: Vec<_> =
+            std::iter::from_fn(|| lines.next_if(|line| keys.insert(line.key.clone()))).collect();
+        let mut writes = stream::iter(distinct)
+            .map(|line| import_eventual(bucket, line, has_siblings))
+            .buffered(many::CONCURRENCY);
+        while let Some(count) = writes.next().await {
+            written.push(count?);
         }
-        let many = Many {
-            limit: TimeLimit(None),
-            caller: Caller::Thread,
-            stale: false,
-        };
-        let calls = calls.into_iter().collect();
-        for (result, number) in self
-            .run_each(resolved, &calls, many)
-            .await
-            .into_iter()
-            .zip(numbers)
-        {
-            result.map_err(|error| at_line(number, error))?;
-        }
-        Ok(lines.iter().map(|line| line.values.len()).collect())
     }
+    Ok(written)
+}
 
-    async fn import_eventual(&self, mut line: Parsed, has_siblings: bool) -> Result<usize> {
-        let at = |error: Error| at_line(line.number, error);
-        if has_siblings {
-            let held = self.read(line.key.clone()).await.map_err(at)?.siblings;
-            line.values
-                .retain(|value| held.iter().all(|held| held.bytes != value.bytes));
-        }
+async fn import_strong(
+    bucket: &Bucket,
+    resolved: &Resolved,
+    lines: &[Parsed],
+) -> Result<Vec<usize>> {
+    let mut calls = Vec::new();
+    let mut numbers = Vec::new();
+    for line in lines {
         for value in &line.values {
-            let options = WriteOptions {
-                ttl: Some(ttl_of(value)),
-                ..WriteOptions::default()
-            };
-            self.put(line.key.clone(), value.bytes.clone())
-                .options(options)
-                .await
-                .map_err(at)?;
+            let put = Call::put(
+                line.key.clone(),
+                value.bytes.clone(),
+                expiry(Some(ttl_of(value))),
+            );
+            calls.push(resolved.sparing_collections(put));
+            numbers.push(line.number);
         }
-        Ok(line.values.len())
     }
+    let many = Many {
+        limit: TimeLimit(None),
+        caller: Caller::Thread,
+        stale: false,
+    };
+    let calls = calls.into_iter().collect();
+    for (result, number) in run_each(bucket, resolved, &calls, many)
+        .await
+        .into_iter()
+        .zip(numbers)
+    {
+        result.map_err(|error| at_line(number, error))?;
+    }
+    Ok(lines.iter().map(|line| line.values.len()).collect())
+}
+
+async fn import_eventual(bucket: &Bucket, mut line: Parsed, has_siblings: bool) -> Result<usize> {
+    let at = |error: Error| at_line(line.number, error);
+    if has_siblings {
+        let held = bucket.read(line.key.clone()).await.map_err(at)?.siblings;
+        line.values
+            .retain(|value| held.iter().all(|held| held.bytes != value.bytes));
+    }
+    for value in &line.values {
+        let options = WriteOptions {
+            ttl: Some(ttl_of(value)),
+            ..WriteOptions::default()
+        };
+        bucket
+            .put(line.key.clone(), value.bytes.clone())
+            .options(options)
+            .await
+            .map_err(at)?;
+    }
+    Ok(line.values.len())
 }
 
 /// Reads some lines, and counts them in `number`. Returns whether more may follow. The lines before an error stay.

@@ -101,8 +101,7 @@ impl Store {
         Self::new(driver, defaults, true)
     }
 
-    /// Like `over`, for a backend that keeps running when this store is dropped. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// Like `over`, for a backend that keeps running when this store is dropped.
     #[must_use]
     pub fn borrowing(driver: Arc<Driver>) -> Self {
         Self::new(driver, Defaults::default(), false)
@@ -126,13 +125,6 @@ impl Store {
     #[must_use]
     pub fn env(&self) -> &Env {
         self.0.driver.env()
-    }
-
-    /// Returns the driver. Only for the crates of Ringkeep.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn driver(&self) -> &Arc<Driver> {
-        &self.0.driver
     }
 
     /// Opens a bucket by name. Each operation checks that it exists.
@@ -166,12 +158,11 @@ impl Store {
     }
 
     /// The wait of `from_env`: until an ephemeral node has been ready once, and a new cluster has loaded its archive.
-    /// The setting `wait` turns it off. It has no time limit, because copying takes as long as it takes.
-    #[doc(hidden)]
+    /// `wait_for_ready` turns it off. It has no time limit, because copying takes as long as it takes.
     pub async fn ready_once(&self) -> Result<()> {
         let settings = self.0.driver.settings();
         let has_to_wait = settings.ephemeral || settings.archive.is_some();
-        if !has_to_wait || !settings.wait {
+        if !has_to_wait || !settings.wait_for_ready {
             return Ok(());
         }
         self.0
@@ -251,15 +242,13 @@ impl Store {
         Box::pin(async move { store.close_now(store.drain(timeout).await).await })
     }
 
-    /// Refuses new claims. Returns whether `drain` has to wait. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// Refuses new claims. Returns whether `drain` has to wait.
     #[must_use]
     pub fn begin_close(&self) -> bool {
         self.0.locks.begin_close()
     }
 
     /// The first half of `close`: waits for claimed jobs, and for blocks that hold a lock. Returns the time that is left.
-    #[doc(hidden)]
     pub async fn drain(&self, timeout: Option<Duration>) -> Duration {
         let settings = self.0.driver.settings();
         let close_ms = settings.timeouts.close_ms;
@@ -286,8 +275,7 @@ impl Store {
         deadline.remaining().max(kept)
     }
 
-    /// The second half of `close`.
-    #[doc(hidden)]
+    /// The second half of `close`: releases the locks and stops the store, without waiting for jobs.
     #[must_use]
     pub fn close_now(&self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         let store = Arc::clone(&self.0);
@@ -302,4 +290,10 @@ impl Store {
             closing.await.map_err(|error| error.during("close"))
         })
     }
+}
+
+/// Returns the driver.
+#[must_use]
+pub fn driver_of(store: &Store) -> &Arc<Driver> {
+    &store.0.driver
 }

@@ -61,58 +61,9 @@ impl Bucket {
     pub fn leaders(&self) -> BoxFuture<'static, Result<Vec<Option<String>>>> {
         let bucket = self.clone();
         Box::pin(async move {
-            let found = bucket.leaders_now().await;
+            let found = leaders_now(&bucket).await;
             found.map_err(|error| error.during("leaders"))
         })
-    }
-
-    async fn leaders_now(&self) -> Result<Vec<Option<String>>> {
-        let resolved = self.resolve_or_wait(self.deadline(None)?).await?;
-        let driver = &self.store.driver;
-        let topology = driver.topology().ok_or_else(no_cluster)?;
-        let deadline = driver.env().deadline(LEADERS_WAIT);
-        let mut asked = Vec::new();
-        // Without data there are no leaders. An election would also fix the owners of all partitions.
-        if resolved.kind != Kind::Strong || !topology.sealed {
-            return Ok(vec![None; topology.partitions as usize]);
-        }
-
-        for partition in topology.partition_ids() {
-            // A transaction without commands only finds the leader.
-            let shard = ShardId {
-                partition,
-                bucket: resolved.id,
-            };
-            let request = TransactRequest::new(shard, [], deadline, driver.env().trace());
-            let answer = driver.run(
-                Effect::Writes,
-                Some(resolved.cluster()),
-                deadline,
-                request,
-                Backend::transact,
-            );
-            asked.push(async move { (partition, answer.await.and_then(TransactResults::only)) });
-        }
-        let answers: Vec<_> = stream::iter(asked)
-            .buffer_unordered(LEADERS_CONCURRENCY)
-            .collect()
-            .await;
-        let mut leaders = BTreeMap::new();
-        for (partition, answer) in answers {
-            match answer {
-                Ok(done) => {
-                    leaders.insert(partition, done.leader);
-                }
-                Err(error) if error.kind() == ErrorKind::Unauthorized => return Err(error),
-                // The partition has no leader at the moment.
-                Err(_) => {}
-            }
-        }
-        let id = |number: &NodeNumber| topology.members.get(number).map(|member| member.id.clone());
-        Ok(topology
-            .partition_ids()
-            .map(|partition| leaders.get(&partition).and_then(id))
-            .collect())
     }
 
     /// Explains the state of a key: its partition, the record on each owner and fallback, and what reads
@@ -122,24 +73,72 @@ impl Bucket {
         let bucket = self.clone();
         let key = key.into();
         Box::pin(async move {
-            bucket
-                .explain_now(key)
+            explain_now(bucket, key)
                 .await
                 .map_err(|error| error.during("explain"))
         })
     }
+}
 
-    async fn explain_now(self, key: Bytes) -> Result<Explanation> {
-        self.check_key(&key)?;
-        let deadline = self.deadline(None)?;
-        let resolved = self.resolve_or_wait(deadline).await?;
-        let request = ExplainRequest {
-            bucket: resolved.id,
-            key,
-            deadline,
-        };
-        deadline.limit(self.store.driver.explain(request)).await?
+async fn leaders_now(bucket: &Bucket) -> Result<Vec<Option<String>>> {
+    let resolved = bucket.resolve_or_wait(bucket.deadline(None)?).await?;
+    let driver = &bucket.store.driver;
+    let topology = driver.topology().ok_or_else(no_cluster)?;
+    let deadline = driver.env().deadline(LEADERS_WAIT);
+    let mut asked = Vec::new();
+    // Without data there are no leaders. An election would also fix the owners of all partitions.
+    if resolved.kind != Kind::Strong || !topology.sealed {
+        return Ok(vec![None; topology.partitions as usize]);
     }
+
+    for partition in topology.partition_ids() {
+        // A transaction without commands only finds the leader.
+        let shard = ShardId {
+            partition,
+            bucket: resolved.id,
+        };
+        let request = TransactRequest::new(shard, [], deadline, driver.env().trace());
+        let answer = driver.run(
+            Effect::Writes,
+            Some(resolved.cluster()),
+            deadline,
+            request,
+            Backend::transact,
+        );
+        asked.push(async move { (partition, answer.await.and_then(TransactResults::only)) });
+    }
+    let answers: Vec<_> = stream::iter(asked)
+        .buffer_unordered(LEADERS_CONCURRENCY)
+        .collect()
+        .await;
+    let mut leaders = BTreeMap::new();
+    for (partition, answer) in answers {
+        match answer {
+            Ok(done) => {
+                leaders.insert(partition, done.leader);
+            }
+            Err(error) if error.kind() == ErrorKind::Unauthorized => return Err(error),
+            // The partition has no leader at the moment.
+            Err(_) => {}
+        }
+    }
+    let id = |number: &NodeNumber| topology.members.get(number).map(|member| member.id.clone());
+    Ok(topology
+        .partition_ids()
+        .map(|partition| leaders.get(&partition).and_then(id))
+        .collect())
+}
+
+async fn explain_now(bucket: Bucket, key: Bytes) -> Result<Explanation> {
+    bucket.check_key(&key)?;
+    let deadline = bucket.deadline(None)?;
+    let resolved = bucket.resolve_or_wait(deadline).await?;
+    let request = ExplainRequest {
+        bucket: resolved.id,
+        key,
+        deadline,
+    };
+    deadline.limit(bucket.store.driver.explain(request)).await?
 }
 
 impl Store {

@@ -32,8 +32,8 @@ mod version;
 
 pub use admin::{MemberInfo, MemberStatus, Status};
 pub use backend::{Backend, Control, Readiness};
-pub use backup::open_archive;
-pub use batches::Replied;
+pub use backup::{load_archived, open_archive};
+pub use batches::{Replied, run_together};
 pub use bucket::Bucket;
 pub use clear::Clear;
 pub use context::Context;
@@ -41,14 +41,14 @@ pub use count::Count;
 pub use driver::{Driver, ReadyWait, Succession, Target};
 pub use entry::{Entry, Receipt, Value};
 pub use export::Imported;
-pub use handle::{Defaults, Store};
+pub use handle::{Defaults, Store, driver_of};
 pub use inquiry::ClusterEvents;
 pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
 pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};
 pub use recipes::feed::{
     Change, Delivery, Inbox, Listening, Message, Mirror, MirrorOptions, Publish, Subscribe,
-    Subscription, Watch, WatchOptions,
+    Subscription, Watch, WatchOptions, distant_subscribers, subscribe_keys,
 };
 pub use recipes::lock::{Acquire, Cached, GetOrSet, Lock};
 pub use recipes::queue::{Claim, ClaimJob, DeadJob, Jobs, Push, Queue, QueueStats};
@@ -61,7 +61,7 @@ pub use ringkeep_peers::{
 };
 pub use ringkeep_ring::{BackupOptions, RestoreOptions};
 pub use scan::{Scan, ScanItem};
-pub use strong::{Append, Incr, Touch, Update};
+pub use strong::{Append, Incr, Touch, Update, run_commands};
 pub use task::Task;
 pub use transaction::Transaction;
 pub use version::{Condition, Version};

@@ -3,11 +3,12 @@
 use std::future::{IntoFuture, ready};
 use std::time::Duration;
 
+use super::strong::read_now;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use ringkeep_commands::Calls;
 
-use super::batches::Many;
+use super::batches::{Many, run_each};
 use super::bucket::{Bucket, Resolved, caller};
 use super::entry::Receipt;
 use super::options::{ReadOptions, TimeLimit, WriteOptions, expiry};
@@ -62,7 +63,7 @@ pub(super) async fn read(
     if !resolved.settings()?.local_reads && resolved.n > 1 && resolved.topology.members.len() > 1 {
         // No value is at hand.
         let calls: Calls = keys.iter().cloned().map(Call::get).collect();
-        let replies = bucket.run_each(&resolved, &calls, many).await;
+        let replies = run_each(bucket, &resolved, &calls, many).await;
         let results = replies
             .into_iter()
             .map(|replied| strong::found(replied?.0))
@@ -78,12 +79,12 @@ pub(super) async fn read(
         }
         local.extend(
             keys.iter()
-                .map(|key| bucket.read_now(&resolved, key, many.caller)),
+                .map(|key| read_now(bucket, &resolved, key, many.caller)),
         );
     }
     let others = keys.iter().zip(&local).filter(|(_, found)| found.is_none());
     let calls: Calls = others.map(|(key, _)| Call::get(key.clone())).collect();
-    let mut others = bucket.run_each(&resolved, &calls, many).await.into_iter();
+    let mut others = run_each(bucket, &resolved, &calls, many).await.into_iter();
     let mut next = || Some(others.next()?.and_then(|(reply, _)| strong::found(reply)));
     let results = local
         .into_iter()
@@ -124,17 +125,17 @@ pub(super) async fn put(
             resolved.sparing_collections(Call::put(key, value, expiry(options.ttl)))
         })
         .collect();
-    let results = bucket
-        .run_each(
-            &resolved,
-            &calls,
-            Many {
-                limit,
-                caller: caller(options.event_loop),
-                stale: false,
-            },
-        )
-        .await;
+    let results = run_each(
+        bucket,
+        &resolved,
+        &calls,
+        Many {
+            limit,
+            caller: caller(options.event_loop),
+            stale: false,
+        },
+    )
+    .await;
     let receipt = |(result, call): (Result<_>, &Call)| match result {
         Ok((_, version)) => Ok(strong::receipt(&resolved, call.key(), version)),
         Err(error) => Err(error.during("put")),

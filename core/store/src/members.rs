@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::handle::Store;
+use super::handle::{Store, driver_of};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_peers::{AdminOperation, no_cluster};
@@ -70,7 +70,7 @@ impl Store {
     /// `QuorumUnavailable` before the store has joined a cluster.
     pub fn moving(&self) -> Result<usize> {
         self.topology()
-            .map(|topology| topology.moving())
+            .map(|topology| topology.move_plan().moving())
             .ok_or_else(no_cluster)
     }
 
@@ -85,11 +85,11 @@ impl Store {
             let deadline = store.env().deadline(timeout);
             for polls in 1_u64.. {
                 let topology = store.topology().ok_or_else(no_cluster)?;
-                if !topology.is_moving() {
+                if !topology.move_plan().is_moving() {
                     return Ok(());
                 }
                 if deadline.passed() {
-                    let status = store.driver().status(store.env().deadline(STATUS_TIMEOUT));
+                    let status = driver_of(&store).status(store.env().deadline(STATUS_TIMEOUT));
                     let notes = status.await.map(|status| status.notes).unwrap_or_default();
                     let advice = if notes.is_empty() {
                         "wait longer. `ringkeep status` shows the progress".to_owned()
@@ -98,7 +98,7 @@ impl Store {
                     };
                     let text = format!(
                         "{} partitions are still moving: {advice}",
-                        topology.moving()
+                        topology.move_plan().moving()
                     );
                     return Err(Error::new(ErrorKind::Timeout, text).during("moved"));
                 }

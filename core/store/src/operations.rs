@@ -14,6 +14,7 @@ use super::many::{self, each};
 use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
 use super::strong;
+use super::strong::read_now;
 use super::version::{Condition, Version};
 use crate::unarchived::Timeline;
 use ringkeep_base::env::{BoxFuture, Deadline};
@@ -310,7 +311,7 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
     let caller = caller(options.event_loop);
     if resolved.kind == Kind::Strong {
         let stale = strong::check_read(options)?;
-        if let Some(found) = bucket.read_now(&resolved, key, caller) {
+        if let Some(found) = read_now(bucket, &resolved, key, caller) {
             // Without this, a loop of local reads would block its thread for all other tasks.
             tokio::task::coop::consume_budget().await;
             return Ok((resolved, Fetched::Strong(found)));

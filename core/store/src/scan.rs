@@ -135,8 +135,7 @@ impl Scan {
         }
     }
 
-    /// Also returns the collections of Redis clients, with their heads as values. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// Also returns the collections of Redis clients, with their heads as values.
     #[must_use]
     pub fn with_collections(self) -> Self {
         Self {
@@ -145,14 +144,12 @@ impl Scan {
         }
     }
 
-    /// See [`Bucket::limit_replies`]. A page that exceeds the limit can be fetched again. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// See [`Bucket::limit_replies`]. A page that exceeds the limit can be fetched again.
     pub fn limit_replies(&mut self, bytes: u32) {
         self.bucket.limit_replies(bytes);
     }
 
-    /// Whether items may follow the buffered ones. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// Whether items may follow the buffered ones.
     #[must_use]
     pub fn has_further_pages(&self) -> bool {
         !self.done && self.left() > 0

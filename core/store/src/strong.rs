@@ -158,7 +158,7 @@ pub(super) fn transact<'a>(
     // A timeline would make the future too large.
     let written_in = changes_data(calls.iter()).then(|| Arc::clone(&resolved.topology));
     let checked = match resolved.kind {
-        Kind::Strong => bucket.check_calls(&calls),
+        Kind::Strong => check_calls(bucket, &calls),
         Kind::Eventual => Err(only_strong(
             "atomic updates, locks, queues and rate limits need a strong bucket",
         )),
@@ -369,46 +369,8 @@ impl Bucket {
         }
     }
 
-    /// Runs commands on keys with one tag at one moment, and returns their replies. `retry` is the request that they
-    /// repeat. Only for the crates of Ringkeep.
-    ///
-    /// # Errors
-    /// `ConditionFailed` if a check fails. Otherwise as for a write.
-    #[doc(hidden)]
-    pub async fn run(&self, calls: Calls, retry: Option<&str>) -> Result<Replies> {
-        let deadline = self.deadline(None)?;
-        let resolved = self.resolve_or_wait(deadline).await?;
-        let running = transact(
-            self,
-            &resolved,
-            TransactRequest {
-                retry: retry.map(str::to_owned),
-                ..resolved.request(self, calls, deadline)
-            },
-        );
-        Ok(running.await?.replies)
-    }
-
-    /// Reads a key of a strong bucket at once, if that needs no other node.
-    pub(crate) fn read_now(
-        &self,
-        resolved: &Resolved,
-        key: &[u8],
-        caller: Caller,
-    ) -> Option<Option<FoundValue>> {
-        if self.reply_limit().is_some() {
-            return None;
-        }
-        self.check_key(key).ok()?;
-        self.store
-            .driver
-            .read_now(&resolved.topology, resolved.settings()?, key, caller)
-            .filter(is_string)
-    }
-
     /// Like `get` without options, but only if the value is at hand: this node is the only owner of a strong bucket's
-    /// key. It needs no future and no runtime. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// key. It needs no future and no runtime.
     #[must_use]
     #[inline]
     pub fn get_now(&self, key: &[u8], event_loop: bool) -> Option<Option<Bytes>> {
@@ -425,70 +387,109 @@ impl Bucket {
             .filter(is_string)?;
         Some(found.map(|found| found.value))
     }
+}
 
-    /// Checks the size of keys and values, before they are sent.
-    pub(crate) fn check_calls(&self, calls: &[Call]) -> Result<()> {
-        let key_bytes_max = self.store.driver.settings().tuning.key_bytes as usize;
-        for call in calls {
-            call.validate(key_bytes_max)?;
-            for value in call.values() {
-                self.check_value(value)?;
-            }
+/// Runs commands on keys with one tag at one moment, and returns their replies. `retry` is the request that they
+/// repeat.
+///
+/// # Errors
+/// `ConditionFailed` if a check fails. Otherwise as for a write.
+pub async fn run_commands(bucket: &Bucket, calls: Calls, retry: Option<&str>) -> Result<Replies> {
+    let deadline = bucket.deadline(None)?;
+    let resolved = bucket.resolve_or_wait(deadline).await?;
+    let running = transact(
+        bucket,
+        &resolved,
+        TransactRequest {
+            retry: retry.map(str::to_owned),
+            ..resolved.request(bucket, calls, deadline)
+        },
+    );
+    Ok(running.await?.replies)
+}
+
+/// Reads a key of a strong bucket at once, if that needs no other node.
+pub(crate) fn read_now(
+    bucket: &Bucket,
+    resolved: &Resolved,
+    key: &[u8],
+    caller: Caller,
+) -> Option<Option<FoundValue>> {
+    if bucket.reply_limit().is_some() {
+        return None;
+    }
+    bucket.check_key(key).ok()?;
+    bucket
+        .store
+        .driver
+        .read_now(&resolved.topology, resolved.settings()?, key, caller)
+        .filter(is_string)
+}
+
+/// Checks the size of keys and values, before they are sent.
+pub(crate) fn check_calls(bucket: &Bucket, calls: &[Call]) -> Result<()> {
+    let key_bytes_max = bucket.store.driver.settings().tuning.key_bytes as usize;
+    for call in calls {
+        call.validate(key_bytes_max)?;
+        for value in call.values() {
+            bucket.check_value(value)?;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Runs a command, and returns its reply.
-    pub(crate) async fn command(&self, call: Call, options: &WriteOptions) -> Result<Reply> {
-        check_write(options, Kind::Strong)?;
-        let deadline = self.deadline(options.timeout)?;
-        let resolved = self.resolve_or_wait(deadline).await?;
-        let sending = transact(
-            self,
-            &resolved,
-            conditional(self, &resolved, call, options, deadline),
-        );
-        Ok(sending.await?.last()?.0)
+/// Runs a command, and returns its reply.
+pub(crate) async fn command_on_key(
+    bucket: &Bucket,
+    call: Call,
+    options: &WriteOptions,
+) -> Result<Reply> {
+    check_write(options, Kind::Strong)?;
+    let deadline = bucket.deadline(options.timeout)?;
+    let resolved = bucket.resolve_or_wait(deadline).await?;
+    let sending = transact(
+        bucket,
+        &resolved,
+        conditional(bucket, &resolved, call, options, deadline),
+    );
+    Ok(sending.await?.last()?.0)
+}
+
+/// Runs a command that changes a key and replies with an integer. A new value gets the ttl of the options.
+async fn change_key(
+    bucket: &Bucket,
+    command: Command,
+    arguments: &[Bytes],
+    options: &WriteOptions,
+) -> Result<i64> {
+    let call = || Call {
+        expiry: expiry(options.ttl),
+        ..command.call(arguments.iter().cloned())
+    };
+    match command_on_key(bucket, call(), options).await? {
+        Reply::Integer(number) => Ok(number),
+        Reply::ValueError(error) => Err(explain_refusal(bucket, call().key(), error)),
+        Reply::Error(text) => Err(Error::invalid(text.trim_start_matches("ERR "))),
+        _ => Err(no_reply()),
     }
+}
 
-    /// Runs a command that changes a key and replies with an integer. A new value gets the ttl of the options.
-    async fn change(
-        &self,
-        command: Command,
-        arguments: &[Bytes],
-        options: &WriteOptions,
-    ) -> Result<i64> {
-        let call = || Call {
-            expiry: expiry(options.ttl),
-            ..command.call(arguments.iter().cloned())
-        };
-        match self.command(call(), options).await? {
-            Reply::Integer(number) => Ok(number),
-            Reply::ValueError(error) => Err(self.explain_refusal(call().key(), error)),
-            Reply::Error(text) => Err(Error::invalid(text.trim_start_matches("ERR "))),
-            _ => Err(no_reply()),
+/// Explains why a command does not fit the value of its key.
+fn explain_refusal(bucket: &Bucket, key: &[u8], error: ValueError) -> Error {
+    let key = String::from_utf8_lossy(key.get(..64).unwrap_or(key));
+    Error::invalid(match error {
+        ValueError::NotAnInteger => {
+            format!("the value of {key:?} is not a 64-bit integer: use another key for the counter")
         }
-    }
-
-    /// Explains why a command does not fit the value of its key.
-    fn explain_refusal(&self, key: &[u8], error: ValueError) -> Error {
-        let key = String::from_utf8_lossy(key.get(..64).unwrap_or(key));
-        Error::invalid(match error {
-            ValueError::NotAnInteger => {
-                format!(
-                    "the value of {key:?} is not a 64-bit integer: use another key for the counter"
-                )
-            }
-            ValueError::Overflow => format!("the sum at {key:?} exceeds 64 bits"),
-            ValueError::TooLong => {
-                let most = self.store.driver.settings().limits.value_bytes;
-                format!(
-                    "the value of {key:?} would have more than {most} bytes: continue under another key"
-                )
-            }
-            ValueError::WrongType => NOT_A_STRING.to_owned(),
-        })
-    }
+        ValueError::Overflow => format!("the sum at {key:?} exceeds 64 bits"),
+        ValueError::TooLong => {
+            let most = bucket.store.driver.settings().limits.value_bytes;
+            format!(
+                "the value of {key:?} would have more than {most} bytes: continue under another key"
+            )
+        }
+        ValueError::WrongType => NOT_A_STRING.to_owned(),
+    })
 }
 
 impl IntoFuture for Incr {
@@ -510,7 +511,7 @@ impl IntoFuture for Incr {
             },
         ];
         Box::pin(async move {
-            let sum = bucket.change(Command::IncrBy, &arguments, &options).await;
+            let sum = change_key(&bucket, Command::IncrBy, &arguments, &options).await;
             sum.map_err(|error| options.after_retry(error).during("incr"))
         })
     }
@@ -528,7 +529,7 @@ impl IntoFuture for Append {
         } = self;
         let arguments = [key, value];
         Box::pin(async move {
-            let length = bucket.change(Command::Append, &arguments, &options).await;
+            let length = change_key(&bucket, Command::Append, &arguments, &options).await;
             length
                 .map(i64::unsigned_abs)
                 .map_err(|error| options.after_retry(error).during("append"))
@@ -549,7 +550,7 @@ impl IntoFuture for Touch {
             ..
         } = self.ttl(ttl);
         Box::pin(async move {
-            let count = bucket.change(Command::Refresh, &[key], &options).await;
+            let count = change_key(&bucket, Command::Refresh, &[key], &options).await;
             count
                 .map(|count| count == 1)
                 .map_err(|error| options.after_retry(error).during("touch"))

@@ -224,8 +224,7 @@ impl Steps {
 }
 
 impl Transaction {
-    /// Sets the call that errors name, if it is not `transaction`. Only for the crates of Ringkeep.
-    #[doc(hidden)]
+    /// Sets the call that errors name, if it is not `transaction`.
     #[must_use]
     pub fn named(self, operation: &'static str) -> Self {
         Self { operation, ..self }

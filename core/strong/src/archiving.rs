@@ -38,7 +38,7 @@ impl Strong {
             replicas.note_archive();
             let topology = current(replicas.deps.source.as_ref())?;
             let is_owner = |id| replicas.is_owner(replicas.deps.number, id);
-            let is_orphan = |mark: &Position| topology.is_gone(mark.term.leader);
+            let is_orphan = |mark: &Position| topology.membership().is_gone(mark.term.leader);
             let mut stored = replicas.stored()?;
             // After a loss of members, an owner may have no replica of a shard that is archived.
             let orphans = archived.iter().filter(|(_, mark)| is_orphan(mark));

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::backlog::{self, RECORD_BYTES};
-use super::replicate::{MESSAGE_BYTES, bytes_of};
+use super::message_size::{MESSAGE_BYTES, bytes_of};
 use super::source::{Part, Records, Source};
 use super::{changed, keys};
 use ringkeep_base::CollectMap;

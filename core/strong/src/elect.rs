@@ -548,7 +548,10 @@ impl Elections {
     /// Keeps a replica that may have lost data from voting under a waiver that has relied on this data.
     fn check_waiver(&self, shard: &Shard, topology: &Topology) -> Result<()> {
         let is_whole = shard.state.lock().hard_state.replica_state == ReplicaState::Whole;
-        if is_whole || !topology.has_removed_owner(shard.id) || self.deps.source.trusts_waivers() {
+        if is_whole
+            || !topology.waivers().has_removed_owner(shard.id)
+            || self.deps.source.trusts_waivers()
+        {
             return Ok(());
         }
         let text = "it may have lost data, and another owner was removed";

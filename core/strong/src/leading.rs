@@ -19,7 +19,7 @@ use super::backlog::{self, Backlog};
 use super::catch_up::PAGE_BYTES;
 use super::channel::Lane;
 use super::leases::Holders;
-use super::replicate::bytes_of;
+use super::message_size::bytes_of;
 use crate::deltas::Bases;
 use crate::settlement::Waiter;
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};

@@ -51,6 +51,7 @@ mod load;
 mod local_reads;
 mod locks;
 mod maintain;
+mod message_size;
 mod moves;
 mod outcomes;
 mod poll;

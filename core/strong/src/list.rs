@@ -205,7 +205,7 @@ impl Leader {
             .ok_or_else(|| gone(listing.bucket))?;
         let mut cursors = Vec::new();
         for partition in topology.partitions_with(listing.bucket, &listing.prefix) {
-            topology.check_loaded(partition, bucket.id)?;
+            topology.loads().check_loaded(partition, bucket.id)?;
             let id = ShardId {
                 partition,
                 bucket: listing.bucket,

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use crate::message_size::bytes_of;
 use crate::poll::{Electorate, Poll};
 use crate::record::{Expiry, Record};
-use crate::replicate::bytes_of;
 use crate::{Strong, Updating};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};

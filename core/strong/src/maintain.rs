@@ -325,7 +325,7 @@ impl Maintenance {
         let mut tasks = Vec::new();
         let mut due = Vec::from_iter(std::mem::take(&mut work.due));
         // New leaders copy their shards in the order of their elections.
-        due.sort_by_cached_key(|id| topology.staying_owners(id.partition));
+        due.sort_by_cached_key(|id| topology.move_plan().staying_owners(id.partition));
         for id in due {
             let asks = work.unconfirmed.contains(&id) && !self.is_confirmed(id, topology);
             // Boxed, because there may be many shards, and few are looked after at a time.
@@ -376,11 +376,14 @@ impl Maintenance {
             .owners(id.partition, bucket)
             .contains(&self.deps.number)
         {
-            if topology.keeps_copy(self.deps.number, id.partition) {
+            if topology
+                .move_plan()
+                .keeps_copy(self.deps.number, id.partition)
+            {
                 // The shard stays due, because the target can change without a change of its owners.
                 return Err(behind());
             }
-            if topology.is_handing_over(self.deps.number) {
+            if topology.membership().is_handing_over(self.deps.number) {
                 // Freeing the space would slow down the handover, after which the whole directory is erased.
                 if let Some(shard) = self.replicas.get(id) {
                     shard.state.lock().leading = None;

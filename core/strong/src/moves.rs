@@ -81,7 +81,7 @@ impl Moves {
                 && buckets.any(|bucket| self.replicas.has_turn(topology, *partition, bucket))
         };
         let mut mine: Vec<_> = joint.into_keys().filter(is_mine).collect();
-        mine.sort_by_cached_key(|partition| topology.staying_owners(*partition));
+        mine.sort_by_cached_key(|partition| topology.move_plan().staying_owners(*partition));
         let mut unchecked = BTreeMap::<_, usize>::new();
         let mut work = Vec::new();
         for partition in mine {
@@ -130,7 +130,7 @@ impl Moves {
             // A majority already knows the new topology, so the first leader will use it, too.
             return Ok(());
         }
-        if topology.is_ownerless(id) {
+        if topology.waivers().is_ownerless(id) {
             // The next owners already elect the leader. One with half a copy can do so only before the move ends.
             return self.leader.barrier(id, topology, deadline).await.map(drop);
         }

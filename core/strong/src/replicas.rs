@@ -15,13 +15,13 @@ use super::keys::{self, HardState};
 use super::outcomes::Outcomes;
 use super::record::{self, ExpiryPolicy};
 use super::shard::{Shard, State, load_backlog, load_sections};
-use super::unarchived::ListMemory;
 use super::{Limits, StrongDeps};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::{Mutex, RwLock};
+use ringkeep_engines::KeyBudget;
 use ringkeep_peers::current;
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
@@ -49,7 +49,7 @@ pub struct LocalReplicas {
     /// The memory for the backlogs of all replicas.
     backlog_bytes: usize,
     /// The memory for the unarchived keys of all replicas.
-    pub(crate) list_memory: Arc<ListMemory>,
+    pub(crate) list_memory: Arc<KeyBudget>,
     /// Whether the cluster has an archive, as far as this node knows.
     has_archive: AtomicBool,
     archives_caches: bool,
@@ -91,7 +91,7 @@ impl LocalReplicas {
             rewritten: Capacity::new("changes of large values", memory.rewritten),
             waiters: Capacity::new("waiters", memory.waiters),
             backlog_bytes: size(memory.backlogs),
-            list_memory: ListMemory::new(size(memory.unarchived)),
+            list_memory: KeyBudget::new(size(memory.unarchived)),
             has_archive: AtomicBool::new(settings.archive.is_some()),
             archives_caches: settings.archive_caches,
             unloaded_positions: Mutex::default(),
@@ -134,7 +134,11 @@ impl LocalReplicas {
     pub(crate) fn doubt_regained(&self, current: &Topology, next: &Topology) -> Result<()> {
         for id in next.since(current).forked_shards(self.deps.number) {
             let owners = next.present_owners(id).unwrap_or_default();
-            if !self.is_archived(id) || owners.iter().any(|owner| current.is_gone(*owner)) {
+            if !self.is_archived(id)
+                || owners
+                    .iter()
+                    .any(|owner| current.membership().is_gone(*owner))
+            {
                 *self.regaining.lock() = next.epoch;
                 self.start_empty(
                     id,
@@ -327,7 +331,7 @@ impl LocalReplicas {
         self.deps
             .source
             .current()
-            .is_some_and(|topology| topology.is_loading(id))
+            .is_some_and(|topology| topology.loads().is_loading(id))
     }
 
     /// Deletes a replica that this node no longer owns, or whose bucket was dropped.
@@ -409,7 +413,11 @@ impl LocalReplicas {
     pub(crate) fn stranded(&self) -> BTreeSet<ShardId> {
         let topology = self.deps.source.current();
         let mut stranded = self.stranded.lock();
-        stranded.retain(|id| topology.as_ref().is_some_and(|now| now.needs_waiver(*id)));
+        stranded.retain(|id| {
+            topology
+                .as_ref()
+                .is_some_and(|now| now.waivers().needs_waiver(*id))
+        });
         stranded.clone()
     }
 
@@ -472,7 +480,7 @@ impl LocalReplicas {
             if has_others
                 || topology
                     .as_ref()
-                    .is_some_and(|now| now.has_removed_owner(id))
+                    .is_some_and(|now| now.waivers().has_removed_owner(id))
             {
                 self.mark_damaged(id)?;
             }

@@ -13,12 +13,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::backlog;
 use super::channel::{Channel, IN_FLIGHT_MAX, Lane, Queued};
 use super::committed::Unannounced;
 use super::leading::{Leading, Mode};
+use super::message_size::{MESSAGE_BYTES, bytes_of};
 use super::replicas::LocalReplicas;
 use super::shard::{Shard, State, has_space};
 use super::source::{Part, Source};
@@ -40,8 +39,6 @@ use ringkeep_wire::{Request, Response};
 pub(crate) const CARRIED_BYTES_MAX: usize = 16 << 10;
 /// The most updates in one message.
 const UPDATES_MAX: usize = 4_096;
-/// A message is sent once its updates exceed this size.
-pub(crate) const MESSAGE_BYTES: usize = 256 << 10;
 /// How long a page waits for the commit of its records.
 const COMMIT_WAIT: Duration = Duration::from_millis(100);
 /// Pauses after a peer failed to answer.
@@ -217,7 +214,7 @@ impl Replicator {
             return;
         };
         self.channels.write().retain(|(node, _), channel| {
-            let is_former = topology.is_former(*node);
+            let is_former = topology.membership().is_former(*node);
             if is_former {
                 channel.close();
             }
@@ -675,9 +672,4 @@ fn update_bytes(update: &Update) -> usize {
     let outcomes = update.large_outcomes.iter();
     let outcomes: usize = outcomes.map(|(_, outcome)| outcome.len()).sum();
     batches + records + outcomes
-}
-
-/// The approximate size of a record in a message.
-pub(crate) fn bytes_of((key, record): &(Bytes, Option<Bytes>)) -> usize {
-    backlog::RECORD_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len)
 }

@@ -9,7 +9,7 @@ use ringkeep_wire::strong::Batches;
 use rustc_hash::FxBuildHasher;
 
 use super::leading::{Follower, Leading, Mode};
-use super::replicate::{MESSAGE_BYTES, bytes_of};
+use super::message_size::{MESSAGE_BYTES, bytes_of};
 use super::shard::State;
 use super::{backlog, keys};
 use ringkeep_base::error::Result;

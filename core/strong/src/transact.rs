@@ -247,7 +247,7 @@ impl Leader {
             return Ok(Some(Answer::Moved(topology.epoch)));
         }
         if !is_load(calls) {
-            topology.check_loaded(*partition, bucket.id)?;
+            topology.loads().check_loaded(*partition, bucket.id)?;
         }
         // After replies that were too large, nothing more is read in vain.
         if run.progress.room.reply_bytes == 0 && calls.iter().any(ringkeep_commands::Call::reads) {

@@ -9,7 +9,7 @@ use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Kind, Settings};
 use ringkeep_base::sync::Mutex;
-use ringkeep_node::{Node, NodeParts};
+use ringkeep_node::{Node, NodeParts, internal};
 use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::remote::Client;
 use ringkeep_wire::{Limits, TcpTransport};
@@ -262,7 +262,7 @@ impl Cluster {
                 // The operating system has all applied writes, so closing the files has the same
                 // effect as a kill. It also releases the directory while the application still has
                 // handles of the dead node.
-                None => node.engine().close()?,
+                None => internal::engine_of(&node).close()?,
             }
         }
         Ok(())
@@ -332,7 +332,7 @@ impl Cluster {
                 // In this order, because a write that ends may leave a hint.
                 let left: usize = nodes
                     .iter()
-                    .map(|node| node.writes_in_flight() + node.unsettled())
+                    .map(|node| internal::writes_in_flight(node) + node.unsettled())
                     .sum();
                 if left == 0 && same_epoch(&nodes) {
                     return Ok(());
@@ -374,11 +374,11 @@ impl Cluster {
         let env = Env::system(self.handle.clone())?;
         let engine: Arc<dyn Engine> = match &slot.disk {
             Some(disk) => Arc::new(MemoryEngine::open(disk, slot.settings.durability)?),
-            None => Node::engine_of(&slot.settings, &env)?,
+            None => internal::open_engine(&slot.settings, &env)?,
         };
         let transport = Arc::new(TcpTransport::new(&env, Limits::of(&slot.settings)));
         let transport = self.board.gate(index, transport);
-        Node::open_with(NodeParts {
+        internal::open_with(NodeParts {
             settings: slot.settings.clone(),
             env,
             engine,

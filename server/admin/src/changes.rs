@@ -9,6 +9,7 @@ use ringkeep::{Node, Result, Subscription};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::hex;
 use ringkeep_base::sync::Mutex;
+use ringkeep_store::subscribe_keys;
 use serde::Serialize;
 
 /// Most prefixes that are followed at once. Each can hold 8 MiB of names between two requests.
@@ -62,7 +63,7 @@ impl Changes {
         };
         let bucket = node.bucket(bucket);
         let Some(keys) = self.take(node, &range) else {
-            let names = bucket.subscribe_keys(range.prefix.clone()).await?;
+            let names = subscribe_keys(&bucket, range.prefix.clone()).await?;
             let mut subscriptions = self.0.lock();
             subscriptions.retain(|other| other.range != range);
             if subscriptions.len() == FOLLOWED_MAX {

@@ -11,8 +11,9 @@ use ringkeep::{AdminOperation, Error, Node, Result};
 use ringkeep_base::hex;
 use ringkeep_base::quota::Expected;
 use ringkeep_base::settings::parse_pairs;
+use ringkeep_node::internal;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
-use ringkeep_store::EventsRequest;
+use ringkeep_store::{EventsRequest, driver_of};
 use ringkeep_wire::Grant;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -285,7 +286,7 @@ async fn carry_out(
     let charge = match peer.charge.get() {
         Some(charge) => charge,
         None => {
-            let mut charge = shared.node.pool().of_client()?.input();
+            let mut charge = internal::memory_pool(&shared.node).of_client()?.input();
             charge.set(CONNECTION_BYTES)?;
             peer.charge.get_or_init(|| charge)
         }
@@ -319,7 +320,7 @@ async fn carry_out(
     let partitions = store
         .topology()
         .map_or(0, |topology| topology.partitions as usize);
-    let wait_max = store.driver().settings().timeout();
+    let wait_max = driver_of(store).settings().timeout();
     let mut room = charge
         .quota()
         .first_room(Expected::Pages { partitions }, wait_max)

@@ -10,16 +10,16 @@ use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::quota::Charge;
 use ringkeep_base::sync::Mutex;
-use ringkeep_store::{Delivery, Inbox, Listening};
+use ringkeep_store::{Delivery, Inbox, Listening, distant_subscribers};
 use tokio::task::coop::consume_budget;
 
-use super::command::argument;
 use super::gateway::Shared;
 use super::glob;
 use super::help::{self, other_subcommand};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
+use super::request::argument;
 use super::session::Session;
 
 /// The work that `PUBSUB CHANNELS` may do, in steps of matching. It cannot yield.
@@ -326,9 +326,7 @@ pub(super) fn unsubscribe<'a>(
 /// The subscribers of a channel in other processes. There are none before the bucket of the channels exists.
 async fn distant(keyspace: &Keyspace, channel: &Bytes, with_patterns: bool) -> usize {
     consume_budget().await;
-    keyspace
-        .database(0)
-        .distant_subscribers(channel.clone(), with_patterns)
+    distant_subscribers(&keyspace.database(0), channel.clone(), with_patterns)
         .await
         .unwrap_or(0) as usize
 }

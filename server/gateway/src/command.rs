@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use super::keyspace::Keyspace;
 use super::reply::Reply;
-use super::request::Request;
+use super::request::{Request, argument};
 use super::session::Session;
 use super::{channels, cluster, keys, scan, scripts, server_info, transaction};
 
@@ -265,11 +265,6 @@ pub(super) fn call_of(
     let arguments = request.get(1..).unwrap_or_default();
     let key = Some(argument(request, 1)).filter(|key| !key.is_empty() || command.writes());
     command.call(key.unwrap_or(keys::ANY_SHARD_KEY), arguments, resp3, None)
-}
-
-/// Returns an argument. The command table guarantees that it exists.
-pub(super) fn argument(request: &Request, index: usize) -> Bytes {
-    request.get(index).cloned().unwrap_or_default()
 }
 
 /// The error for an unknown command. It quotes the request like Redis.

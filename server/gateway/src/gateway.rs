@@ -17,6 +17,7 @@ use ringkeep_base::quota::Pool;
 use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
 use ringkeep_base::sync::Mutex;
 use ringkeep_node as node;
+use ringkeep_node::internal;
 use ringkeep_platform::fork::close_in_children;
 use ringkeep_platform::net::leaves_descriptors;
 use ringkeep_ring::majority;
@@ -233,7 +234,7 @@ impl Shared {
     }
 
     pub(super) fn pool(&self) -> &Arc<Pool> {
-        self.node.pool()
+        internal::memory_pool(&self.node)
     }
 
     /// Fails if a member of the cluster was built without the commands of Redis.
@@ -241,9 +242,9 @@ impl Shared {
         if self.is_registered.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.node
-            .topology()
-            .map_or(Ok(()), |topology| topology.check_members_run_redis())
+        self.node.topology().map_or(Ok(()), |topology| {
+            topology.compatibility().check_members_run_redis()
+        })
     }
 
     pub(super) fn gateways(&self) -> Vec<node::Gateway> {

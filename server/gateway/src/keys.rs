@@ -14,10 +14,11 @@ use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
 use tokio_util::sync::CancellationToken;
 
-use super::command::{Running, argument, call_of};
+use super::command::{Running, call_of};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
+use super::request::argument;
 use super::scan::Walk;
 use super::session::Session;
 

@@ -10,12 +10,13 @@ use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::quota::{Expected, Quota};
 use ringkeep_commands::{Calls, FoundValue, Replies};
+use ringkeep_node::internal;
 use tokio::task::coop::consume_budget;
 use tokio_util::sync::CancellationToken;
 
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
-use ringkeep_store::Replied;
+use ringkeep_store::{Replied, driver_of, run_commands, run_together};
 
 use super::cursors::Cursors;
 use super::reply::Reply;
@@ -64,7 +65,7 @@ impl Keyspace {
             node: Arc::new(node.clone()),
             bucket,
             databases,
-            quota: node.pool().of_stranger(),
+            quota: internal::memory_pool(node).of_stranger(),
             principal: 0,
             cursors: Arc::new(Cursors::new(first)),
             unanswered: Arc::default(),
@@ -167,8 +168,9 @@ impl Keyspace {
     /// Runs a transaction in a room.
     pub(super) async fn run(&self, calls: Calls) -> Result<Replies> {
         let calls = &calls;
-        let run =
-            |limited: Self| async move { limited.bucket.run(Calls::clone(calls), None).await };
+        let run = |limited: Self| async move {
+            run_commands(&limited.bucket, Calls::clone(calls), None).await
+        };
         let error = match self.in_room(Expected::Replies(calls.len()), run).await {
             Ok(replies) => return Ok(self.charged(replies)),
             Err(error) => error,
@@ -183,7 +185,7 @@ impl Keyspace {
     /// in ever larger rooms, and takes effect once.
     async fn repeat(&self, calls: &Calls, request: &str) -> Result<Replies> {
         let run = |limited: Self| async move {
-            let ended = limited.bucket.run(Calls::clone(calls), Some(request)).await;
+            let ended = run_commands(&limited.bucket, Calls::clone(calls), Some(request)).await;
             ended.map_err(|error| error.maybe_applied_if(false))
         };
         match self.in_room(Expected::Replies(calls.len()), run).await {
@@ -228,7 +230,7 @@ impl Keyspace {
         calls: &'a Calls,
     ) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
         Box::pin(async move {
-            let run = |limited: Self| async move { Ok(limited.bucket.run_together(calls).await) };
+            let run = |limited: Self| async move { Ok(run_together(&limited.bucket, calls).await) };
             let ended = self.in_room(Expected::Replies(calls.len()), run).await;
             let mut results = ended.unwrap_or_else(|error| vec![Some(Err(error)); calls.len()]);
             for (reply, _) in results.iter_mut().flatten().flatten() {
@@ -259,7 +261,7 @@ impl Keyspace {
 
     /// Returns the settings of the store.
     pub(super) fn settings(&self) -> &Settings {
-        self.node.store().driver().settings()
+        driver_of(self.node.store()).settings()
     }
 
     /// The rules of the bucket, if this node knows it as a strong one. It can have collections, so the cluster must also

@@ -393,3 +393,8 @@ fn escape(rest: &[u8]) -> Option<(u8, usize)> {
         other => (*other, 1),
     })
 }
+
+/// Returns an argument. The command table guarantees that it exists.
+pub(super) fn argument(request: &Request, index: usize) -> Bytes {
+    request.get(index).cloned().unwrap_or_default()
+}

@@ -9,10 +9,10 @@ use ringkeep_base::quota::Room;
 use tokio::task::coop::consume_budget;
 
 use super::command::Running;
-use super::command::argument;
 use super::glob;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
+use super::request::argument;
 use super::request::{Request, number};
 use ringkeep_commands::NOT_AN_INTEGER;
 use ringkeep_commands::collections::type_name;

@@ -14,12 +14,12 @@ use ringkeep_redis::{SCRIPT_BYTES_MAX, check_script, sha1_hex, split_script_repl
 use tokio::task::coop::consume_budget;
 
 use super::channels;
-use super::command::argument;
 use super::help::{self, other_subcommand};
 use super::keys::{self, shard_key};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
+use super::request::argument;
 use super::session::Session;
 
 /// The most bytes of the scripts that a port remembers. It forgets the oldest ones first.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::request::argument;
 use ringkeep_base::quota::Quota;
 
 use super::access::{Access, Certified};
@@ -150,7 +151,7 @@ impl Session {
         if command.name == "select"
             && self.transaction.is_used()
             && self
-                .database_of(&command::argument(request, 1))
+                .database_of(&argument(request, 1))
                 .is_ok_and(|other| other != self.database)
         {
             return Err(Reply::error(
@@ -238,10 +239,9 @@ impl Session {
 
     pub(super) fn ping(&mut self, request: &Request) -> Reply {
         match request.as_slice() {
-            [_] | [_, _] if self.is_listening() => Reply::Array(vec![
-                Reply::bulk("pong"),
-                Reply::Bulk(command::argument(request, 1)),
-            ]),
+            [_] | [_, _] if self.is_listening() => {
+                Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(argument(request, 1))])
+            }
             [_] => Reply::simple("PONG"),
             [_, text] => Reply::Bulk(text.clone()),
             _ => Reply::wrong_arity("ping"),
@@ -291,7 +291,7 @@ impl Session {
     }
 
     pub(super) fn select(&mut self, request: &Request) -> Reply {
-        match self.database_of(&command::argument(request, 1)) {
+        match self.database_of(&argument(request, 1)) {
             Ok(database) => self.database = database,
             Err(refusal) => return refusal,
         }
@@ -301,7 +301,7 @@ impl Session {
 
     /// Each confirmed write is on a majority of the owners already, and nothing waits for more.
     pub(super) fn wait(&mut self, request: &Request) -> Reply {
-        match [1, 2].map(|index| number(&command::argument(request, index))) {
+        match [1, 2].map(|index| number(&argument(request, index))) {
             [None, _] => Reply::error(NOT_AN_INTEGER),
             [_, None] => Reply::error("timeout is not an integer or out of range"),
             [_, Some(..0)] => Reply::error("timeout is negative"),

@@ -11,7 +11,7 @@ use ringkeep_base::sync::Mutex;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Handle};
 
-use super::arguments::ClientOptions;
+use super::options::ClientOptions;
 use super::outcome::Outcome;
 use super::output::{Output, Progress, complain, printable};
 use super::{connect, duration, tasks};

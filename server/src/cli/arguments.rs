@@ -3,23 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
-use ringkeep_base::settings::check_path;
 
+use super::options::{ClientOptions, path};
 use ringkeep::{Client, Env, Error};
 
 use super::archive::{self, Archive, Moment};
 use super::buckets::Buckets;
 use super::duration;
-use super::keys::{Append, Delete, Get, Incr, Put, Scan, Watch};
+use super::keys::{Append, Delete, Export, Get, Import, Incr, Put, Scan, Watch};
 use super::lock::Lock;
 use super::queues::Queues;
-
-/// Parses a path, and refuses URLs.
-fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| check_path("it", &path).map(|()| path))
-}
 
 /// Lets an empty variable count as not set.
 pub(super) fn without_empty_variables(command: clap::Command) -> clap::Command {
@@ -265,31 +259,6 @@ impl RingCommand {
     }
 }
 
-#[derive(Args, Clone, Debug)]
-pub(super) struct ClientOptions {
-    /// Addresses of one or more members. By default those in RINGKEEP_SEEDS, or ringkeep://127.0.0.1:7400.
-    #[arg(
-        short,
-        long,
-        env = "RINGKEEP_CONNECT",
-        // The URI can contain a token or a secret.
-        hide_env_values = true,
-        value_name = "URI",
-        global = true
-    )]
-    pub(super) connect: Option<String>,
-    /// A data directory on this machine, in place of --connect. An application may have it open.
-    #[arg(long, value_name = "DIR", value_parser = path(), global = true)]
-    pub(super) path: Option<PathBuf>,
-    /// Time limit of each request, such as 500ms, 2s or 1m. Also that of wait, and of repair, leave, remove
-    /// and drop, which then continue in the background.
-    #[arg(long, value_parser = duration::parse, value_name = "TIME", global = true)]
-    pub(super) timeout: Option<Duration>,
-    /// Print JSON.
-    #[arg(long, global = true)]
-    pub(super) json: bool,
-}
-
 #[derive(Args, Debug)]
 pub(super) struct Serve {
     /// Settings file in TOML.
@@ -418,30 +387,6 @@ pub(super) struct Recover {
     /// Do not ask after showing the plan.
     #[arg(short, long)]
     pub(super) yes: bool,
-    #[command(flatten)]
-    pub(super) client: ClientOptions,
-}
-
-#[derive(Args, Debug)]
-pub(super) struct Export {
-    /// Output file, or - for standard output.
-    #[arg(default_value = "-", value_parser = path())]
-    pub(super) file: PathBuf,
-    /// Bucket name.
-    #[arg(short, long, default_value = "default")]
-    pub(super) bucket: String,
-    #[command(flatten)]
-    pub(super) client: ClientOptions,
-}
-
-#[derive(Args, Debug)]
-pub(super) struct Import {
-    /// Input file, or - for standard input.
-    #[arg(default_value = "-", value_parser = path())]
-    pub(super) file: PathBuf,
-    /// Bucket name.
-    #[arg(short, long, default_value = "default")]
-    pub(super) bucket: String,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }

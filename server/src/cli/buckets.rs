@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::arguments::ClientOptions;
 use super::keys::{EVENTUAL, Whole, keys_so_far};
+use super::options::ClientOptions;
 use super::outcome::Outcome;
 use super::output::{Output, Progress, complain};
 use super::{duration, tasks};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ringkeep::{Client, Env, Error, ErrorKind, Settings};
 use ringkeep_base::latch::Latch;
 use ringkeep_node::attached::{Visitor, socket_in};
+use ringkeep_store::driver_of;
 use ringkeep_surface::log::{self, LogLevel};
 use tokio::runtime::Builder;
 
@@ -72,7 +73,7 @@ pub(super) async fn connect(
     let deadline = env.deadline(settings.timeout());
     let client = Client::at_socket(&socket, settings, env)?;
     // The node may just pass from one process to another.
-    while client.driver().refresh(deadline).await.is_err() {
+    while driver_of(&client).refresh(deadline).await.is_err() {
         match client.status().await {
             // A node without a cluster has no topology, but still a status.
             Ok(status) if status.partitions == 0 || deadline.passed() => break,

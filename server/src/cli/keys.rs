@@ -3,7 +3,7 @@
 use std::error::Error as _;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,8 +18,8 @@ use ringkeep_base::hex;
 use ringkeep_store::Value;
 use serde_json::{Map, json};
 
-use super::arguments::{ClientOptions, Export, Import};
 use super::duration;
+use super::options::{ClientOptions, path};
 use super::outcome::{Failure, Outcome};
 use super::output::{Output, Progress};
 use ringkeep_store::Replacement;
@@ -629,4 +629,28 @@ pub(super) async fn import(client: Client, out: Output, import: &Import) -> Outc
         ))?;
     }
     Ok(())
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Export {
+    /// Output file, or - for standard output.
+    #[arg(default_value = "-", value_parser = path())]
+    pub(super) file: PathBuf,
+    /// Bucket name.
+    #[arg(short, long, default_value = "default")]
+    pub(super) bucket: String,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Import {
+    /// Input file, or - for standard input.
+    #[arg(default_value = "-", value_parser = path())]
+    pub(super) file: PathBuf,
+    /// Bucket name.
+    #[arg(short, long, default_value = "default")]
+    pub(super) bucket: String,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
 }

@@ -12,7 +12,7 @@ use ringkeep::{Client, Env, Error, ErrorKind};
 use ringkeep_platform::child::{self, Supervisor};
 use tokio::runtime::Builder;
 
-use super::arguments::ClientOptions;
+use super::options::ClientOptions;
 use super::outcome::{Failure, Outcome};
 use super::{connect, duration};
 

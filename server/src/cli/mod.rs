@@ -15,6 +15,7 @@ mod errors;
 mod keys;
 mod lock;
 mod notify;
+mod options;
 mod outcome;
 mod output;
 mod queues;
@@ -36,10 +37,10 @@ use ringkeep_store::{Replacement, remote};
 use tokio::runtime::Builder;
 
 use arguments::{
-    Arguments, ClientOptions, ClusterCommand, Command, KeyCommand, RingCommand, Tool,
-    without_empty_variables,
+    Arguments, ClusterCommand, Command, KeyCommand, RingCommand, Tool, without_empty_variables,
 };
 use buckets::BucketCommand;
+use options::ClientOptions;
 use outcome::{Failure, Outcome};
 use output::Output;
 

@@ -5,7 +5,7 @@ use ringkeep::{Client, DeadJob, Queue};
 use ringkeep_admin::escaped;
 use serde_json::json;
 
-use super::arguments::ClientOptions;
+use super::options::ClientOptions;
 use super::outcome::{Failure, Outcome};
 use super::output::{Output, complain, printable};
 

@@ -13,11 +13,10 @@ use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 use tokio::runtime::Builder;
 
-use super::arguments::{
-    ClientOptions, ClusterCommand, KeyCommand, RingCommand, without_empty_variables,
-};
+use super::arguments::{ClusterCommand, KeyCommand, RingCommand, without_empty_variables};
 use super::completion::Completion;
 use super::keys::named_file;
+use super::options::ClientOptions;
 use super::outcome::{Failure, Outcome};
 use super::output::{Output, complain};
 use super::{ask, connect};

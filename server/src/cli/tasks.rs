@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringkeep::{Client, Env, Error, ErrorKind, Settings};
 use ringkeep_base::Deadline;
 use ringkeep_ring::Location;
-use ringkeep_store::{AdminOperation, Task};
+use ringkeep_store::{AdminOperation, Task, driver_of};
 use serde_json::json;
 
 use super::arguments::{Alter, Leave, Remove};
@@ -91,8 +91,7 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
             if !status.members.iter().any(|member| member.id == id) {
                 return done(out, "leave", "this node is not a member");
             }
-            client
-                .driver()
+            driver_of(&client)
                 .refresh(client.env().deadline(Settings::default().timeout()))
                 .await?;
             let may_be_permanent = match client.topology() {

@@ -6,8 +6,8 @@ use futures_util::future::try_join_all;
 use ringkeep::{Client, Env, Error, ErrorKind, Result};
 use ringkeep_base::Deadline;
 
-use super::arguments::ClientOptions;
 use super::cluster::summary;
+use super::options::ClientOptions;
 use super::outcome::Outcome;
 use super::output::{Output, Progress};
 

@@ -9,6 +9,7 @@ use peak_alloc::PeakAlloc;
 use ringkeep::{Env, Settings};
 use ringkeep_base::settings::TlsSettings;
 use ringkeep_gateway::{Gateway, GatewaySettings};
+use ringkeep_node::internal;
 use serde::{Deserialize, Serialize};
 
 use crate::TIMEOUT;
@@ -167,10 +168,10 @@ fn serve() {
     );
     for line in std::io::stdin().lines() {
         if line.unwrap() == "compact" {
-            node.engine().flush().unwrap();
-            node.engine().reclaim().unwrap();
+            internal::engine_of(&node).flush().unwrap();
+            internal::engine_of(&node).reclaim().unwrap();
             let deadline = env.deadline(TIMEOUT);
-            while node.engine().stats().runs > 1 {
+            while internal::engine_of(&node).stats().runs > 1 {
                 assert!(!deadline.passed(), "the tables were not compacted");
                 std::thread::sleep(Duration::from_millis(10));
             }
@@ -178,7 +179,7 @@ fn serve() {
         let measured = Measured {
             bytes: PeakAlloc.current_usage(),
             peak_bytes: PeakAlloc.peak_usage(),
-            charged_bytes: node.pool().held(),
+            charged_bytes: internal::memory_pool(&node).held(),
         };
         PeakAlloc.reset_peak_usage();
         println!("{MARK}{}", serde_json::to_string(&measured).unwrap());

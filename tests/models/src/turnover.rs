@@ -1,4 +1,4 @@
-//! Model check of ephemeral members that come and go. Newcomers join and die at any time. Proven members close or
+//! Model check of ephemeral members that come and go. Learners join and die at any time. Proven members close or
 //! die one at a time, each after the copies were restored. The topology and both planners are the production code.
 //! A live member copies whatever it has to, and every timeout can pass at any moment.
 
@@ -16,7 +16,7 @@ use ringkeep_ring::{
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const MAJORITIES: &str = "two owners of each partition live, and so do most voters";
-const NEWCOMERS: u32 = 2;
+const LEARNERS: u32 = 2;
 
 #[derive(Clone, PartialEq, Debug)]
 struct State {
@@ -44,7 +44,7 @@ impl Hash for State {
         } = &self.topology;
         let members: Vec<_> = members
             .values()
-            .map(|member| (member.number, member.on_probation))
+            .map(|member| (member.number, member.is_learner))
             .collect();
         (
             members,
@@ -69,14 +69,14 @@ enum Action {
     Leave,
     /// A step of the moves, in which this partition is too slow to finish.
     Advance(Option<PartitionId>),
-    EndProbation(NodeNumber),
+    Promote(NodeNumber),
     EndSilence,
 }
 
 struct Deployment {
     founders: u32,
     failures: u32,
-    /// The planted flaw: a newcomer counts at once.
+    /// The planted flaw: a learner counts at once.
     skips_probation: bool,
     settings: Settings,
 }
@@ -140,7 +140,7 @@ impl State {
         let misses_proven = self
             .dead
             .iter()
-            .any(|dead| !self.topology.is_on_probation(*dead));
+            .any(|dead| !self.topology.learners().contains(*dead));
         self.live_owners_min() >= COPIES_MIN && self.closing.is_none() && !misses_proven
     }
 
@@ -164,11 +164,11 @@ impl State {
     /// The steps that the members take by themselves.
     fn own_actions(&self) -> Vec<Action> {
         let mut actions = vec![Action::Leave, Action::EndSilence, Action::Advance(None)];
-        let newcomers = self
+        let learners = self
             .live()
             .into_iter()
-            .filter(|node| self.topology.is_on_probation(*node));
-        actions.extend(newcomers.map(Action::EndProbation));
+            .filter(|node| self.topology.learners().contains(*node));
+        actions.extend(learners.map(Action::Promote));
         actions
     }
 }
@@ -195,14 +195,14 @@ impl Model for Deployment {
         actions.extend(state.own_actions());
         actions.push(Action::Advance(Some(PartitionId(0))));
         actions.extend(state.dead.iter().copied().map(Action::Restart));
-        if state.topology.next_node <= self.founders + NEWCOMERS {
+        if state.topology.next_node <= self.founders + LEARNERS {
             actions.push(Action::Join);
         }
         // The death of such a member would be a second failure at the same time.
         let has_untried_owner = state
             .untried
             .iter()
-            .any(|node| !state.topology.is_on_probation(*node));
+            .any(|node| !state.topology.learners().contains(*node));
         for node in state.live() {
             if state.untried.contains(&node) || state.closing == Some(node) && !has_untried_owner {
                 actions.push(Action::Die(node));
@@ -243,7 +243,7 @@ impl Model for Deployment {
             Action::Leave => {
                 let id = last.topology.members[&last.closing?].id.clone();
                 match turnovers.before_leave(last.closing?) {
-                    // These newcomers may still die.
+                    // These learners may still die.
                     Some(turnover) => state.apply(&TopologyChange::Turnover(turnover))?,
                     None => state.apply(&TopologyChange::Leave(id))?,
                 }
@@ -254,7 +254,7 @@ impl Model for Deployment {
                 step.abandon = moves.unservable();
                 state.apply(&TopologyChange::Advance(step))?;
             }
-            Action::EndProbation(node) => {
+            Action::Promote(node) => {
                 let is_ready = last.is_restored() && moves.pending(node) == 0;
                 state.turn_over(turnovers.after_probation(node, is_ready)?)?;
             }
@@ -275,20 +275,20 @@ impl Model for Deployment {
                 state.live_owners_min() >= majority(COPIES_MIN) && live >= majority(voters.len())
             }),
             Property::always(
-                "no newcomer owns or votes",
+                "no learner owns or votes",
                 |_, State { topology, .. }: &State| {
                     let owners = topology
                         .partition_ids()
                         .flat_map(|partition| topology.holders(partition));
                     !owners
                         .chain(topology.voters.clone())
-                        .any(|node| topology.is_on_probation(node))
+                        .any(|node| topology.learners().contains(node))
                 },
             ),
             Property::always(
                 "three live members go on until all is restored",
                 |model: &Self, state: &State| {
-                    let is_settled = state.is_restored() && !state.topology.is_moving();
+                    let is_settled = state.is_restored() && !state.topology.move_plan().is_moving();
                     let goes_on = || {
                         state
                             .own_actions()
@@ -299,7 +299,7 @@ impl Model for Deployment {
                 },
             ),
             Property::always(
-                "only a newcomer keeps a member out of the target",
+                "only a learner keeps a member out of the target",
                 |_, State { topology, .. }: &State| {
                     let goal = topology.target.as_ref().unwrap_or(&topology.placement);
                     let is_listed = |member: &&Member| {
@@ -309,9 +309,8 @@ impl Model for Deployment {
                             .flatten()
                             .any(|node| *node == member.number)
                     };
-                    let staying = topology.staying_members();
-                    staying.iter().all(is_listed)
-                        || staying.iter().any(|member| member.on_probation)
+                    let staying = topology.membership().staying_members();
+                    staying.iter().all(is_listed) || staying.iter().any(|member| member.is_learner)
                 },
             ),
             Property::sometimes(
@@ -335,19 +334,19 @@ fn check(founders: u32, failures: u32) {
 }
 
 #[test]
-fn dying_newcomers_and_one_failure_cost_no_majority() {
+fn dying_learners_and_one_failure_cost_no_majority() {
     check(3, 1);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn dying_newcomers_and_two_failures_cost_no_majority() {
+fn dying_learners_and_two_failures_cost_no_majority() {
     check(3, 2);
     check(4, 1);
 }
 
 #[test]
-fn newcomers_without_a_probation_take_a_majority_with_them() {
+fn learners_without_a_probation_take_a_majority_with_them() {
     let model = Deployment {
         founders: 3,
         failures: 0,

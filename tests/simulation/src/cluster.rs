@@ -12,7 +12,7 @@ use ringkeep::{Client, Node, Result, Settings, Store};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::pause_switch::PauseSwitch;
 use ringkeep_base::{Env, Error};
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_store::remote::ConnectOptions;
 use ringkeep_wire::{Limits, MemoryNetwork};
@@ -297,7 +297,7 @@ impl Cluster {
             objects: None,
             set_aside: Some(ringkeep_archive::MemoryObjects::new(&env, 0)),
         };
-        let opened = pause_switch.hold(Node::open_with(parts)).await;
+        let opened = pause_switch.hold(internal::open_with(parts)).await;
         let mut running = machine.running.lock();
         if running.session != session {
             // The process was killed during its start.

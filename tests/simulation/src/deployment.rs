@@ -14,7 +14,7 @@ use ringkeep_archive::{MemoryObjects, Objects};
 use ringkeep_base::env::SystemClock;
 use ringkeep_base::pause_switch::PauseSwitch;
 use ringkeep_base::{ClusterId, Env, PartitionId};
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
 use ringkeep_wire::{Limits, LinkQuality, MemoryNetwork};
@@ -339,7 +339,7 @@ impl Deployment {
             objects,
             set_aside: Some(self.set_aside.handle()),
         };
-        let node = Node::open_with(parts).await?;
+        let node = internal::open_with(parts).await?;
         let application = env();
         let store = node.store().clone();
         let uses_journal = self.state.lock().uses_journal;
@@ -419,9 +419,9 @@ impl Deployment {
                 let topology = self
                     .node(*replica)
                     .topology()
-                    .filter(|topology| !topology.is_moving());
+                    .filter(|topology| !topology.move_plan().is_moving());
                 topology.is_some_and(|now| {
-                    [now.members.len(), now.full_members().len()] == [running.len(); 2]
+                    [now.members.len(), now.membership().full_members().len()] == [running.len(); 2]
                 })
             };
             if running.iter().all(is_settled) {

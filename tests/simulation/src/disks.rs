@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use ringkeep_node::internal;
 use ringkeep_storage::MemoryDisk;
 
 use crate::cluster::Cluster;
@@ -107,7 +108,7 @@ impl Cluster {
             .numbers()
             .filter(damaged)
             .filter_map(|number| self.live(number));
-        met.map(|node| node.check_trees().is_err())
+        met.map(|node| internal::check_trees(&node).is_err())
             .fold(false, |one, other| one | other)
     }
 

@@ -148,6 +148,6 @@ impl Cluster {
             .filter_map(|number| self.live(number)?.topology());
         topologies
             .into_iter()
-            .any(|topology| topology.has_departed(id))
+            .any(|topology| topology.membership().has_departed(id))
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ringkeep::Result;
 use ringkeep_base::settings::Durability;
 use ringkeep_base::{BucketId, NodeNumber};
+use ringkeep_node::internal;
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::{DATA, split_data_key};
 
@@ -443,8 +444,7 @@ fn trees_right(cluster: &Cluster) -> Vec<Violation> {
         .numbers()
         .filter_map(|machine| cluster.live(machine));
     let wrong = nodes.flat_map(|node| {
-        node.check_trees()
-            .unwrap_or_else(|error| vec![error.to_string()])
+        internal::check_trees(&node).unwrap_or_else(|error| vec![error.to_string()])
     });
     wrong
         .map(|found| Violation {

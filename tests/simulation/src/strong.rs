@@ -15,6 +15,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::settings::Durability;
 use ringkeep_commands::{Call, Calls, Command, Expected, Expiry, Outcome, Reply, number};
 use ringkeep_peers::TransactRequest;
+use ringkeep_store::driver_of;
 use ringkeep_wire::strong::Transaction;
 
 use crate::World;
@@ -535,7 +536,7 @@ async fn act(
 }
 
 async fn transact(host: &ClientHost, all: &[Calls]) -> Result<Vec<Result<Outcome>>> {
-    let driver = Arc::clone(host.store.driver());
+    let driver = Arc::clone(driver_of(&host.store));
     let topology = driver.topology().ok_or_else(ringkeep_peers::no_cluster)?;
     let bucket = topology
         .bucket_named(BUCKET)

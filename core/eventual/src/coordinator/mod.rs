@@ -138,7 +138,7 @@ impl Coordinator {
     }
 
     /// Whether this node's copy counts for a key: it is not recovering, or this node is a new owner
-    /// (`is_newcomer`).
+    /// (`is_incoming`).
     fn counts(&self, replicas: &KeyReplicas) -> bool {
         if self.context.replica.counts(replicas.copy) {
             return true;
@@ -147,7 +147,7 @@ impl Coordinator {
             && replicas
                 .topology
                 .replica_set(replicas.partition, replicas.settings())
-                .is_newcomer(self.me())
+                .is_incoming(self.me())
     }
 
     /// Whether no copy here may have lost writes since this write was minted.
@@ -249,7 +249,7 @@ impl Coordinator {
             .get(&bucket)
             .ok_or_else(|| no_such_bucket(bucket))?;
         let partition = topology.partition_of(bucket, key);
-        topology.check_loaded(partition, bucket)?;
+        topology.loads().check_loaded(partition, bucket)?;
         let owners = topology.owners(partition, settings);
         let copy = match CopyRole::of(self.me(), &topology, partition, settings, sloppy) {
             Some(role) => CopyId { partition, role },

@@ -366,6 +366,7 @@ impl Coordinator {
             floor: request.floor,
             is_restoring: replicas
                 .topology
+                .loads()
                 .is_restoring(ringkeep_ring::shard::ShardId {
                     partition: replicas.partition,
                     bucket: request.bucket,

@@ -79,6 +79,7 @@ impl Coordinator {
     ) -> Result<ScannedPage, (Error, Epoch)> {
         let plain = |error| (error, Epoch::default());
         topology
+            .loads()
             .check_range_loaded(request.bucket, &request.prefix)
             .map_err(plain)?;
         let mut coverage = self.coverage(topology, request).map_err(plain)?;

@@ -382,7 +382,8 @@ impl HandoffScheduler {
                     owners: BTreeMap::new(),
                 };
             }
-            met.owners.retain(|other, _| !topology.is_former(*other));
+            met.owners
+                .retain(|other, _| !topology.membership().is_former(*other));
             let is_late = has_recovered && !met.owners.contains_key(&owner);
             *met.owners.entry(owner).or_default() |= sound;
             (met.owners.clone(), is_late)
@@ -486,7 +487,9 @@ impl HandoffScheduler {
             return;
         };
         let me = self.context.replica.number();
-        if topology.copiers(partition).contains(&me) && !topology.holders(partition).contains(&me) {
+        if topology.move_plan().copiers(partition).contains(&me)
+            && !topology.holders(partition).contains(&me)
+        {
             // `Rebalance` decides this for a partition that is still being copied.
             return;
         }
@@ -499,7 +502,7 @@ impl HandoffScheduler {
             let met_or_lost =
                 |owner: &NodeNumber| met.contains_key(owner) || topology.is_removed(*owner);
             // Loaded records, and writes under another replica count, may have reached only a majority.
-            let most = if bucket.earlier.is_empty() && !topology.is_loading_any() {
+            let most = if bucket.earlier.is_empty() && !topology.loads().is_loading_any() {
                 owners.len()
             } else {
                 majority(owners.len())
@@ -515,7 +518,8 @@ impl HandoffScheduler {
             };
             let is_stranded = sound < copies_needed(owners.len())
                 && owners.iter().any(|owner| topology.is_removed(*owner))
-                && (topology.needs_waiver(shard) || !self.context.source.trusts_waivers());
+                && (topology.waivers().needs_waiver(shard)
+                    || !self.context.source.trusts_waivers());
             let has_all_writes = sound > owners.len() - acked_by;
             if !has_all_writes && bucket.max_bytes.is_none() {
                 may_lack_writes.set(true);

@@ -164,7 +164,9 @@ impl RecordLoad {
             }
             lacking.retain(|owner| !stored.contains(owner));
             let has_stored = |owner| stored.contains(&owner);
-            let has_majority = sets.iter().all(|set| topology.is_met(set, &has_stored));
+            let has_majority = sets
+                .iter()
+                .all(|set| topology.quorums().is_met(set, &has_stored));
             let is_hopeless = attempt > 1
                 && lacking
                     .iter()

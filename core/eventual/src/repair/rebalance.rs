@@ -275,13 +275,13 @@ impl Rebalance {
             if *stage == Stage::Joint
                 && (copied.get(partition) != Some(&since)
                     || !self.context.replica.counts(*partition))
-                && topology.copiers(*partition).contains(&me)
+                && topology.move_plan().copiers(*partition).contains(&me)
             {
                 tasks.push((*partition, Task::Take(since)));
             }
         }
         // The partitions with the fewest owners that stay are copied first.
-        tasks.sort_by_cached_key(|(partition, _)| topology.staying_owners(*partition));
+        tasks.sort_by_cached_key(|(partition, _)| topology.move_plan().staying_owners(*partition));
         let uniform = topology.is_uniform();
         let has_leftovers = |partition| {
             let leftovers = || self.context.replica.leftover_buckets(topology, partition);
@@ -289,7 +289,7 @@ impl Rebalance {
         };
         for (partition, _) in self.context.replica.copies().all() {
             let has_surplus = !topology.owns_any(me, partition) || has_leftovers(partition);
-            if has_surplus && !topology.keeps_copy(me, partition) {
+            if has_surplus && !topology.move_plan().keeps_copy(me, partition) {
                 tasks.push((partition, Task::Shed));
             }
         }
@@ -338,7 +338,9 @@ impl Rebalance {
         let has_met_enough = now.kinds(partition).into_iter().all(|bucket| {
             let replica_set = now.replica_set(partition, bucket);
             !replica_set.must_copy(me)
-                || now.is_met(&replica_set.present(), &|node| met.contains(&node))
+                || now
+                    .quorums()
+                    .is_met(&replica_set.present(), &|node| met.contains(&node))
         });
         if !has_met_enough {
             return Err(postponed(

@@ -5,11 +5,13 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::BucketId;
+use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::RecordHash;
 use ringkeep_ring as ring;
 
@@ -249,6 +251,22 @@ pub fn differing(tree: &Tree, regions: &[Region], bits: u8, theirs: &[u64]) -> V
         .filter(|(part, theirs)| short(tree.sum(*part)) != **theirs)
         .map(|(part, _)| part)
         .collect()
+}
+
+/// The trees of one copy, by bucket. An empty bucket may have none.
+pub(super) type Forest = BTreeMap<BucketId, Tree>;
+
+/// A change of one record in a copy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RecordChange<'a> {
+    pub(super) partition: PartitionId,
+    pub(super) generation: CopyNumber,
+    pub(super) bucket: BucketId,
+    pub(super) key: &'a [u8],
+    /// The encoded record before the change.
+    pub(super) before: Option<&'a Bytes>,
+    /// The encoded record after the change.
+    pub(super) after: Option<&'a Bytes>,
 }
 
 #[cfg(test)]

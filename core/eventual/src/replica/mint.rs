@@ -11,7 +11,8 @@ use ringkeep_causality::{CausalContext, Clock, Payload, Record, Sibling};
 use ringkeep_storage::engine::Lsn;
 
 use super::copies::CopyId;
-use super::store::{Limits, Target};
+use super::limits::Limits;
+use super::store::Target;
 
 /// The versions that a write supersedes.
 #[derive(Clone, Debug)]

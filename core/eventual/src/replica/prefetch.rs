@@ -83,7 +83,7 @@ mod tests {
     use ringkeep_storage::{MemoryDisk, MemoryEngine};
     use tokio::sync::oneshot;
 
-    use super::super::store::Limits;
+    use super::super::limits::Limits;
     use super::*;
 
     #[tokio::test]

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::merkle::Forest;
 use super::merkle::Tree;
-use super::trees::{Forest, SealedForest, Trees};
+use super::trees::{SealedForest, Trees};
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};

@@ -10,17 +10,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::changes::{Checkpoints, KeyBudget};
+use super::changes::Checkpoints;
 use super::copies::Copies;
 use super::copies::CopyState;
-use super::merkle::{BITS_MAX, BITS_MIN, Region, Tree, short};
+use super::limits::Limits;
+use super::merkle::{BITS_MAX, BITS_MIN, Forest, RecordChange, Region, Tree, short};
 use super::page::PageQuery;
-use super::store::{Limits, Replica};
+use super::store::Replica;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_base::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use ringkeep_causality::{RecordHash, encoding};
+use ringkeep_engines::KeyBudget;
 use std::sync::Arc;
 
 /// Keys read per step of a build; writers of the copy wait that long.
@@ -29,9 +31,6 @@ const STEP_ITEMS: usize = 256;
 const STEP_BYTES: usize = 256 << 10;
 /// Depth of a tree under construction for a copy of unknown size: enough for 65,536 keys.
 const BUILD_BITS: u8 = 12;
-
-/// The trees of one copy, by bucket. An empty bucket may have none.
-pub(super) type Forest = BTreeMap<BucketId, Tree>;
 
 /// The trees of a node, by partition.
 #[derive(Debug)]
@@ -95,19 +94,6 @@ pub struct TreeSummary {
     pub total: u128,
 }
 
-/// A change of one record in a copy.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RecordChange<'a> {
-    pub(super) partition: PartitionId,
-    pub(super) generation: CopyNumber,
-    pub(super) bucket: BucketId,
-    pub(super) key: &'a [u8],
-    /// The encoded record before the change.
-    pub(super) before: Option<&'a Bytes>,
-    /// The encoded record after the change.
-    pub(super) after: Option<&'a Bytes>,
-}
-
 impl Trees {
     /// Creates the trees of existing copies from those that were stored. The others are unknown.
     pub(super) fn new(
@@ -134,7 +120,9 @@ impl Trees {
             copies,
             slots,
             bits_max: Tree::bits_within(limits.tree_bytes_max / u64::from(partitions.max(1))),
-            key_budget: Arc::new(KeyBudget::new(limits.unarchived_bytes_max)),
+            key_budget: KeyBudget::new(
+                usize::try_from(limits.unarchived_bytes_max).unwrap_or(usize::MAX),
+            ),
             sealed: AtomicBool::new(false),
             built: AtomicU64::new(0),
             wanted: Notify::new(),

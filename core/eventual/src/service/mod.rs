@@ -272,7 +272,7 @@ impl ReplicaService {
         copy.role == CopyRole::Owner
             && topology
                 .replica_set(copy.partition, settings)
-                .is_newcomer(replica.number())
+                .is_incoming(replica.number())
     }
 
     /// Answers a request to confirm settled keys, or carries out an order to collect them.

@@ -54,7 +54,7 @@ impl Administration {
         let admin = Arc::clone(self);
         let number = self.serving()?.number;
         Ok(body(async move |progress: Progress| {
-            let total = before.held_by(number);
+            let total = before.move_plan().held_by(number);
             let on_topology = |topology: &Topology| {
                 report_progress(&progress, topology, number, total, "handed over");
             };
@@ -101,7 +101,9 @@ impl Administration {
             if !is_overtaken || deadline.passed() {
                 return Err(error);
             }
-            if after.departure(id) == Some(Departure::Removed) || after.has_departed(id) {
+            if after.membership().departure(id) == Some(Departure::Removed)
+                || after.membership().has_departed(id)
+            {
                 // Another member has done it.
                 return Ok(self.taken_over_body(id, &after));
             }
@@ -131,8 +133,8 @@ impl Administration {
         // If nothing has to move, the member is gone already.
         let departing = after
             .member_with_id(id)
-            .map(|member| (member.number, after.held_by(member.number)));
-        let is_leaving = after.departure(id) == Some(Departure::Leaving);
+            .map(|member| (member.number, after.move_plan().held_by(member.number)));
+        let is_leaving = after.membership().departure(id) == Some(Departure::Leaving);
         let admin = Arc::clone(self);
         body(async move |progress: Progress| {
             let Some((number, total)) = departing else {
@@ -225,7 +227,7 @@ impl Administration {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             if topology.members.contains_key(&number) {
                 report_progress(progress, &topology, number, total, "taken over");
-            } else if topology.is_loading_any() {
+            } else if topology.loads().is_loading_any() {
                 let obstacle = self.topology.load_obstacle();
                 if matches!(
                     obstacle.kind(),
@@ -256,7 +258,7 @@ fn report_progress(
     total: usize,
     what: &str,
 ) {
-    let done = total.saturating_sub(topology.held_by(number));
+    let done = total.saturating_sub(topology.move_plan().held_by(number));
     progress.set(
         share(done, total),
         format!("{done} of {total} partitions are {what}"),

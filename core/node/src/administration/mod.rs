@@ -240,7 +240,7 @@ impl Administration {
 
     async fn finish_upgrade(&self, deadline: Deadline) -> Result<()> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
-        if let Some(version) = topology.next_version() {
+        if let Some(version) = topology.compatibility().next_version() {
             let change = TopologyChange::UseVersion(version);
             self.agreement.propose(&change, deadline).await?;
         }

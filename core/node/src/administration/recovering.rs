@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Administration;
+use crate::archive;
 use crate::archive::{Check, HeadWriter, Plan};
 use ringkeep_archive::Head;
 use ringkeep_base::dates::rfc3339;
@@ -25,7 +26,7 @@ impl Administration {
     pub(super) async fn plan_recovery(&self) -> Result<Remedy> {
         let core = self.core()?;
         let topology = self.topology.current().ok_or_else(no_cluster)?;
-        if let Some(head) = core.head_to_take_over().await? {
+        if let Some(head) = archive::head_to_take_over(&core).await? {
             return Ok(Remedy::TakeOver(head));
         }
         let obstacle = self.archive_status.load_obstacle();

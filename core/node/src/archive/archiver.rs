@@ -10,7 +10,9 @@ use tokio::time::Instant;
 
 use super::head::HeadWriter;
 use super::poll::Trust;
-use super::status::{EVENTUAL_INTERVALS, is_permanent};
+use super::power::spread_power_failures;
+use super::requests::hear_archiver;
+use super::status::{EVENTUAL_INTERVALS, NEWS_INTERVAL, is_permanent};
 use super::upload::Upload;
 use super::{eventual, strong};
 use crate::NodeCore;
@@ -25,8 +27,6 @@ use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, ArchiveNews};
 
-/// The longest pause between two news.
-pub(super) const NEWS_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a member checks whether it is the archiver.
 const TURN_INTERVAL: Duration = Duration::from_millis(250);
 /// Pauses after a failure.
@@ -167,16 +167,16 @@ impl Archiver {
             .spawn(async move { drop(heir.inherit_watermark().await) });
         let member = Arc::clone(&core);
         core.env
-            .spawn(async move { member.spread_power_failures().await });
+            .spawn(async move { spread_power_failures(&member).await });
         core.env.spawn(writer.clone().watch_access());
         while !core.gate.is_closed() {
-            if !core.is_archiver() {
+            if !is_archiver(&core) {
                 core.env.sleep(TURN_INTERVAL).await;
                 continue;
             }
             let archiver = Self::new(&writer);
             let turn_ends = async {
-                while core.is_archiver() {
+                while is_archiver(&core) {
                     core.env.sleep(TURN_INTERVAL).await;
                 }
             };
@@ -279,7 +279,7 @@ impl Archiver {
                 core.peers.submit(node, request, deadline, Box::new(drop));
             }
         }
-        core.hear_archiver(news, me);
+        hear_archiver(core, news, me);
     }
 
     /// Records how an attempt has ended.
@@ -537,7 +537,10 @@ impl Archiver {
 
     fn check_voters_answer(&self) -> Result<()> {
         let topology = self.writer.topology()?;
-        if topology.lacks_voters(&self.core.topology.missed_members(&topology)) {
+        if topology
+            .membership()
+            .lacks_voters(&self.core.topology.missed_members(&topology))
+        {
             let text =
                 "no majority of the voters answers: check the members with \"ringkeep status\"";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
@@ -673,37 +676,35 @@ fn vanished() -> Error {
     Error::new(ErrorKind::Io, "its head has disappeared")
 }
 
-impl NodeCore {
-    /// Starts the archiver, if this node has an archive. It works only in its turn.
-    pub(crate) fn start_archiving(self: &Arc<Self>) {
-        if let Some(writer) = HeadWriter::of(self) {
-            self.env.spawn(Archiver::run(writer));
-        }
+/// Starts the archiver, if this node has an archive. It works only in its turn.
+pub(crate) fn start_archiving(core: &Arc<NodeCore>) {
+    if let Some(writer) = HeadWriter::of(core) {
+        core.env.spawn(Archiver::run(writer));
     }
+}
 
-    /// Whether this member should archive. It leaves that to members with lower numbers, unless they send no news or
-    /// cannot reach the archive.
-    pub(crate) fn is_archiver(&self) -> bool {
-        let (Some(topology), Ok(serving)) = (self.topology.current(), self.serving()) else {
-            return false;
-        };
-        if self.gate.is_closed() || self.topology.standing.has_left() {
-            return false;
-        }
-        let lower = topology.members.range(..serving.number);
-        let rank = lower
-            .filter(|(node, _)| !topology.is_removed(**node))
-            .count();
-        let rank = u32::try_from(rank).unwrap_or(u32::MAX);
-        let last_news = self
-            .archive_status
-            .lower_heard
-            .get()
-            .unwrap_or(serving.since);
-        let silence = self.env.now().saturating_duration_since(last_news);
-        // Each further member waits one interval longer, so that they do not take over at the same time.
-        rank == 0 || silence >= NEWS_INTERVAL.saturating_mul(rank.saturating_add(1))
+/// Whether this member should archive. It leaves that to members with lower numbers, unless they send no news or
+/// cannot reach the archive.
+pub(crate) fn is_archiver(core: &NodeCore) -> bool {
+    let (Some(topology), Ok(serving)) = (core.topology.current(), core.serving()) else {
+        return false;
+    };
+    if core.gate.is_closed() || core.topology.standing.has_left() {
+        return false;
     }
+    let lower = topology.members.range(..serving.number);
+    let rank = lower
+        .filter(|(node, _)| !topology.is_removed(**node))
+        .count();
+    let rank = u32::try_from(rank).unwrap_or(u32::MAX);
+    let last_news = core
+        .archive_status
+        .lower_heard
+        .get()
+        .unwrap_or(serving.since);
+    let silence = core.env.now().saturating_duration_since(last_news);
+    // Each further member waits one interval longer, so that they do not take over at the same time.
+    rank == 0 || silence >= NEWS_INTERVAL.saturating_mul(rank.saturating_add(1))
 }
 
 #[cfg(test)]

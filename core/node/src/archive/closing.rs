@@ -48,107 +48,105 @@ const MERGED_BYTES: u64 = 64 << 20;
 /// Pauses after a failure. Members that close together overtake each other.
 const BACKOFF: Backoff = Backoff::from_ms(10, 500);
 
-impl NodeCore {
-    /// Uploads this member's replicas, unless it has handed them over.
-    ///
-    /// # Errors
-    /// The reason why the archive could not be written in time, or is of no use. It is logged, too.
-    pub(crate) async fn archive_at_close(self: &Arc<Self>, deadline: Deadline) -> Result<()> {
-        let Some(writer) = HeadWriter::of(self) else {
-            return Ok(());
-        };
-        let phase = self.life.phase();
-        if phase == Phase::Left && self.departures.ends_archive() {
-            // If this fails, the archive only looks as if its cluster had been killed.
-            let _released = deadline.limit(release(&writer)).await;
-        }
-        if self.serving.get().is_none() || !(phase.is_member() || phase == Phase::Yielding) {
-            return Ok(());
-        }
-        let mismatch = self.archive_status.mismatch();
-        writer.archive.hurry(deadline);
-        let mut defect = self.archive_status.damage();
-        if defect.is_none() {
-            defect = find_new_damage(&writer, deadline).await;
-        }
-        let half = self.env.deadline(deadline.remaining() / 2);
-        if defect.is_some()
-            && matches!(
-                half.limit(remove_damage(&writer, deadline)).await,
-                Ok(Ok(true))
-            )
-        {
-            defect = None;
-        }
-        let uploaded = upload_own(&writer, deadline).await;
-        let has_time_to_doubt = deadline.remaining() > DOUBT_TIME;
-        // The next steps must leave time for `read_back`.
-        let early = self
-            .env
-            .deadline(deadline.remaining() * (READ_BACK_PART - 1) / READ_BACK_PART);
-        if uploaded.is_ok() && defect.is_none() && self.archive_status.has_failure() {
-            // The bucket may take writes, and yet fail to read old segments.
-            let sampled = early.limit(writer.archive.check_newest()).await;
-            defect = sampled.ok().and_then(Result::err);
-        }
-        // Another member may have healed it.
-        if uploaded.is_ok()
-            && defect.is_some()
-            && matches!(deadline.limit(is_intact(&writer)).await, Ok(Ok(true)))
-        {
-            defect = None;
-        }
-        let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
-        if uploaded.is_ok() && writer.archive.known_head().is_some_and(is_last) {
-            // The next process merges what is left.
-            if let Ok(Err(error)) = early.limit(merge_small_runs(&writer)).await
-                && is_damage(&error)
-                && defect.is_none()
-            {
-                defect = outwait(&writer, error, deadline).await.err();
-            }
-            if defect.is_none() && has_time_to_doubt {
-                defect = read_back(&writer, deadline).await.err();
-            }
-        }
-        let head = writer.archive.known_head();
-        // Members with another archive will never complete this one.
-        if !head.as_ref().is_some_and(|head| head.is_complete()) {
-            defect = defect.or(mismatch);
-        }
-        if defect.is_none() && head.is_some_and(|head| head.is_suspect) {
-            let text = "the last recovery could not use the archive: check it with \"ringkeep archive verify\"";
-            defect = Some(Error::corrupt(text));
-        }
-        let Some(error) = uploaded.err().or(defect) else {
-            return Ok(());
-        };
-        // A cluster that has not opened has no data of its own.
-        if self.topology.is_opening() {
-            return Ok(());
-        }
-        let text = format!(
-            "this node has closed without archiving its last writes: {}. Keep its directory, unless other members \
-            go on",
-            error.message()
-        );
-        notice::error(&text);
-        Err(Error::new(error.kind(), text))
+/// Uploads this member's replicas, unless it has handed them over.
+///
+/// # Errors
+/// The reason why the archive could not be written in time, or is of no use. It is logged, too.
+pub(crate) async fn archive_at_close(core: &Arc<NodeCore>, deadline: Deadline) -> Result<()> {
+    let Some(writer) = HeadWriter::of(core) else {
+        return Ok(());
+    };
+    let phase = core.life.phase();
+    if phase == Phase::Left && core.departures.ends_archive() {
+        // If this fails, the archive only looks as if its cluster had been killed.
+        let _released = deadline.limit(release(&writer)).await;
     }
-
-    /// Stops serving, and uploads this member's replicas for the new node that claims its place.
-    pub(crate) async fn yield_place(self: &Arc<Self>) {
-        let Some(writer) = HeadWriter::of(self) else {
-            return;
-        };
-        self.shutdown.stop_serving().await;
-        if let Err(error) = upload_own(&writer, self.env.deadline(UPLOAD_TIME)).await {
-            notice::error(&format!(
-                "this node cannot archive its replicas, and tries again: {}",
-                error.message()
-            ));
-            self.env.sleep(self.life.config.times.renewal).await;
+    if core.serving.get().is_none() || !(phase.is_member() || phase == Phase::Yielding) {
+        return Ok(());
+    }
+    let mismatch = core.archive_status.mismatch();
+    writer.archive.hurry(deadline);
+    let mut defect = core.archive_status.damage();
+    if defect.is_none() {
+        defect = find_new_damage(&writer, deadline).await;
+    }
+    let half = core.env.deadline(deadline.remaining() / 2);
+    if defect.is_some()
+        && matches!(
+            half.limit(remove_damage(&writer, deadline)).await,
+            Ok(Ok(true))
+        )
+    {
+        defect = None;
+    }
+    let uploaded = upload_own(&writer, deadline).await;
+    let has_time_to_doubt = deadline.remaining() > DOUBT_TIME;
+    // The next steps must leave time for `read_back`.
+    let early = core
+        .env
+        .deadline(deadline.remaining() * (READ_BACK_PART - 1) / READ_BACK_PART);
+    if uploaded.is_ok() && defect.is_none() && core.archive_status.has_failure() {
+        // The bucket may take writes, and yet fail to read old segments.
+        let sampled = early.limit(writer.archive.check_newest()).await;
+        defect = sampled.ok().and_then(Result::err);
+    }
+    // Another member may have healed it.
+    if uploaded.is_ok()
+        && defect.is_some()
+        && matches!(deadline.limit(is_intact(&writer)).await, Ok(Ok(true)))
+    {
+        defect = None;
+    }
+    let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
+    if uploaded.is_ok() && writer.archive.known_head().is_some_and(is_last) {
+        // The next process merges what is left.
+        if let Ok(Err(error)) = early.limit(merge_small_runs(&writer)).await
+            && is_damage(&error)
+            && defect.is_none()
+        {
+            defect = outwait(&writer, error, deadline).await.err();
         }
+        if defect.is_none() && has_time_to_doubt {
+            defect = read_back(&writer, deadline).await.err();
+        }
+    }
+    let head = writer.archive.known_head();
+    // Members with another archive will never complete this one.
+    if !head.as_ref().is_some_and(|head| head.is_complete()) {
+        defect = defect.or(mismatch);
+    }
+    if defect.is_none() && head.is_some_and(|head| head.is_suspect) {
+        let text = "the last recovery could not use the archive: check it with \"ringkeep archive verify\"";
+        defect = Some(Error::corrupt(text));
+    }
+    let Some(error) = uploaded.err().or(defect) else {
+        return Ok(());
+    };
+    // A cluster that has not opened has no data of its own.
+    if core.topology.is_opening() {
+        return Ok(());
+    }
+    let text = format!(
+        "this node has closed without archiving its last writes: {}. Keep its directory, unless other members \
+        go on",
+        error.message()
+    );
+    notice::error(&text);
+    Err(Error::new(error.kind(), text))
+}
+
+/// Stops serving, and uploads this member's replicas for the new node that claims its place.
+pub(crate) async fn yield_place(core: &Arc<NodeCore>) {
+    let Some(writer) = HeadWriter::of(core) else {
+        return;
+    };
+    core.shutdown.stop_serving().await;
+    if let Err(error) = upload_own(&writer, core.env.deadline(UPLOAD_TIME)).await {
+        notice::error(&format!(
+            "this node cannot archive its replicas, and tries again: {}",
+            error.message()
+        ));
+        core.env.sleep(core.life.config.times.renewal).await;
     }
 }
 

@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::head::HeadWriter;
 use super::poll::shards_of;
+use super::requests::ask_member;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_ring::{Kind, Topology, majority};
 use ringkeep_storage::Batch;
@@ -26,8 +27,13 @@ impl HeadWriter {
                     .limit(core.engine.synced(core.engine.apply(Batch::new())?))
                     .await??;
             } else {
-                core.ask_member(node, control::Kind::Persist(control::Persist {}), deadline)
-                    .await?;
+                ask_member(
+                    core,
+                    node,
+                    control::Kind::Persist(control::Persist {}),
+                    deadline,
+                )
+                .await?;
             }
             Ok::<_, Error>(node)
         };

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::head::HeadWriter;
 use super::poll::{Owners, Poll, Trust, shards_of, too_few_owners};
+use super::requests::ask_member;
 use super::upload::{ShardFilter, Upload};
 use ringkeep_archive::{Change, Content, Head, Mark};
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
@@ -280,7 +281,7 @@ impl Cursor {
             after: self.last_key.clone(),
         });
         let deadline = core.env.deadline(core.settings.timeout());
-        match core.ask_member(owner, request, deadline).await? {
+        match ask_member(core, owner, request, deadline).await? {
             control::Kind::Changes(page) => Ok(page),
             _ => Err(control::unexpected_reply("a request for changes")),
         }

@@ -55,7 +55,7 @@ impl Loader {
             .core
             .topology
             .current()
-            .is_some_and(|known| known.is_loading_any());
+            .is_some_and(|known| known.loads().is_loading_any());
         if !has_lease || !is_loading {
             let text = "this member could not record the progress of the restore";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));

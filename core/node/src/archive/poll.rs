@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::head::HeadWriter;
+use super::requests::ask_member;
 use ringkeep_base::ids::Epoch;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_ring::preference::Nodes;
@@ -91,7 +92,7 @@ impl Poll {
                 epoch: before.epoch,
                 marks: marks.clone(),
             });
-            core.ask_member(*node, request, core.env.deadline(timeout))
+            ask_member(core, *node, request, core.env.deadline(timeout))
         };
         let replies = join_all(members.iter().map(ask)).await;
         let mut answers = BTreeMap::new();

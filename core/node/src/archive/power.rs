@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::requests::ask_member;
 use crate::NodeCore;
 use ringkeep_base::{NodeNumber, Result};
 use ringkeep_peers::TopologySource;
@@ -77,109 +78,107 @@ fn least(ages_ms: &BTreeMap<u64, u64>) -> u64 {
     ages_ms.values().copied().min().unwrap_or(u64::MAX)
 }
 
-impl NodeCore {
-    fn with_ages<T>(&self, work: impl FnOnce(&mut Ages, Instant) -> T) -> Result<T> {
-        let mut ages = self.archive_status.power_failures.lock();
-        let now = self.env.now();
-        if ages.stored_ms.is_none() {
-            let mut value = self.engine.get(&meta_key(NAME))?.unwrap_or_default();
-            let next = || Some((value.try_get_u64().ok()?, value.try_get_u64().ok()?));
-            let stored = BTreeMap::from_iter(std::iter::from_fn(next));
-            ages.stored_ms = Some(least(&stored));
-            ages.merge(stored, now);
-        }
-        Ok(work(&mut ages, now))
+fn with_ages<T>(core: &NodeCore, work: impl FnOnce(&mut Ages, Instant) -> T) -> Result<T> {
+    let mut ages = core.archive_status.power_failures.lock();
+    let now = core.env.now();
+    if ages.stored_ms.is_none() {
+        let mut value = core.engine.get(&meta_key(NAME))?.unwrap_or_default();
+        let next = || Some((value.try_get_u64().ok()?, value.try_get_u64().ok()?));
+        let stored = BTreeMap::from_iter(std::iter::from_fn(next));
+        ages.stored_ms = Some(least(&stored));
+        ages.merge(stored, now);
     }
+    Ok(work(&mut ages, now))
+}
 
-    pub(super) fn power_failures(&self) -> Result<PowerFailures> {
-        let damages = self.engine.stats().damages;
-        let is_new = self.with_ages(|ages, _| ages.damages < damages)?;
-        if is_new {
+pub(super) fn power_failures(core: &NodeCore) -> Result<PowerFailures> {
+    let damages = core.engine.stats().damages;
+    let is_new = with_ages(core, |ages, _| ages.damages < damages)?;
+    if is_new {
+        let mut batch = Batch::new();
+        note_power_failure(core, &mut batch)?;
+        let _best_effort = core.engine.apply(batch);
+    }
+    let ages_ms = with_ages(core, |ages, now| ages.at(now))?;
+    Ok(PowerFailures { ages_ms })
+}
+
+/// Adds to a batch that this node returns from a power failure now.
+pub(crate) fn note_power_failure(core: &NodeCore, batch: &mut Batch) -> Result<()> {
+    if core.settings.archive.is_none() {
+        return Ok(());
+    }
+    let damages = core.engine.stats().damages;
+    let id = core.identity.nonce.wrapping_add(damages);
+    with_ages(core, |ages, now| {
+        ages.damages = damages;
+        ages.merge(BTreeMap::from([(id, 0)]), now);
+        ages.store(batch, now);
+    })
+}
+
+/// Takes over what another member knows. Stores all ages if a failure is new, or if they have grown enough.
+pub(super) fn learn_power_failures(core: &NodeCore, heard: PowerFailures) -> Result<()> {
+    with_ages(core, |ages, now| {
+        let is_new = ages.merge(heard.ages_ms, now);
+        let stored_ms = ages.stored_ms.unwrap_or(0);
+        let due_ms = stored_ms.saturating_add(stored_ms / GROWTH_PARTS);
+        if is_new || least(&ages.at(now)) > due_ms {
             let mut batch = Batch::new();
-            self.note_power_failure(&mut batch)?;
-            let _best_effort = self.engine.apply(batch);
+            ages.store(&mut batch, now);
+            // A failing disk must not stop a wait. If it loses this batch, that is another failure.
+            let _best_effort = core.engine.apply(batch);
         }
-        let ages_ms = self.with_ages(|ages, now| ages.at(now))?;
-        Ok(PowerFailures { ages_ms })
-    }
+    })
+}
 
-    /// Adds to a batch that this node returns from a power failure now.
-    pub(crate) fn note_power_failure(&self, batch: &mut Batch) -> Result<()> {
-        if self.settings.archive.is_none() {
-            return Ok(());
-        }
-        let damages = self.engine.stats().damages;
-        let id = self.identity.nonce.wrapping_add(damages);
-        self.with_ages(|ages, now| {
-            ages.damages = damages;
-            ages.merge(BTreeMap::from([(id, 0)]), now);
-            ages.store(batch, now);
-        })
-    }
-
-    /// Takes over what another member knows. Stores all ages if a failure is new, or if they have grown enough.
-    pub(super) fn learn_power_failures(&self, heard: PowerFailures) -> Result<()> {
-        self.with_ages(|ages, now| {
-            let is_new = ages.merge(heard.ages_ms, now);
-            let stored_ms = ages.stored_ms.unwrap_or(0);
-            let due_ms = stored_ms.saturating_add(stored_ms / GROWTH_PARTS);
-            if is_new || least(&ages.at(now)) > due_ms {
-                let mut batch = Batch::new();
-                ages.store(&mut batch, now);
-                // A failing disk must not stop a wait. If it loses this batch, that is another failure.
-                let _best_effort = self.engine.apply(batch);
-            }
-        })
-    }
-
-    /// Exchanges the known failures with these members. Returns those that have answered.
-    async fn exchange_power_failures(&self, mut members: Vec<NodeNumber>) -> Vec<NodeNumber> {
-        let timeout = Duration::from_millis(self.settings.timeouts.peer_ms);
-        let deadline = self.env.deadline(timeout);
-        let exchange = async |node: &NodeNumber| {
-            let request = Kind::PowerFailures(self.power_failures().ok()?);
-            let reply = deadline.limit(self.ask_member(*node, request, deadline));
-            let Ok(Ok(Kind::PowerFailures(heard))) = reply.await else {
-                return None;
-            };
-            self.learn_power_failures(heard).ok().map(|()| *node)
+/// Exchanges the known failures with these members. Returns those that have answered.
+async fn exchange_power_failures(core: &NodeCore, mut members: Vec<NodeNumber>) -> Vec<NodeNumber> {
+    let timeout = Duration::from_millis(core.settings.timeouts.peer_ms);
+    let deadline = core.env.deadline(timeout);
+    let exchange = async |node: &NodeNumber| {
+        let request = Kind::PowerFailures(power_failures(core).ok()?);
+        let reply = deadline.limit(ask_member(core, *node, request, deadline));
+        let Ok(Ok(Kind::PowerFailures(heard))) = reply.await else {
+            return None;
         };
-        members.retain(|node| Some(*node) != self.topology.number() && !self.peers.is_down(*node));
-        let answered = join_all(members.iter().map(exchange)).await;
-        answered.into_iter().flatten().collect()
-    }
+        learn_power_failures(core, heard).ok().map(|()| *node)
+    };
+    members.retain(|node| Some(*node) != core.topology.number() && !core.peers.is_down(*node));
+    let answered = join_all(members.iter().map(exchange)).await;
+    answered.into_iter().flatten().collect()
+}
 
-    fn member_numbers(&self) -> Vec<NodeNumber> {
-        let topology = self.topology.current();
-        topology.map_or_else(Vec::new, |topology| {
-            topology.members.keys().copied().collect()
-        })
-    }
+fn member_numbers(core: &NodeCore) -> Vec<NodeNumber> {
+    let topology = core.topology.current();
+    topology.map_or_else(Vec::new, |topology| {
+        topology.members.keys().copied().collect()
+    })
+}
 
-    /// Has one exchange with each member, and another after each new failure, until the node closes.
-    pub(super) async fn spread_power_failures(&self) {
-        let mut ids = Vec::new();
-        let mut informed = Vec::new();
-        while !self.gate.is_closed() {
-            let _read_again = self.learn_power_failures(PowerFailures::default());
-            let known = self.power_failures().unwrap_or_default();
-            if !known.ages_ms.keys().eq(&ids) {
-                ids = Vec::from_iter(known.ages_ms.into_keys());
-                informed.clear();
-            }
-            let mut members = self.member_numbers();
-            informed.retain(|node| members.contains(node));
-            members.retain(|node| !informed.contains(node));
-            informed.extend(self.exchange_power_failures(members).await);
-            self.env.sleep(SPREAD_INTERVAL).await;
+/// Has one exchange with each member, and another after each new failure, until the node closes.
+pub(super) async fn spread_power_failures(core: &NodeCore) {
+    let mut ids = Vec::new();
+    let mut informed = Vec::new();
+    while !core.gate.is_closed() {
+        let _read_again = learn_power_failures(core, PowerFailures::default());
+        let known = power_failures(core).unwrap_or_default();
+        if !known.ages_ms.keys().eq(&ids) {
+            ids = Vec::from_iter(known.ages_ms.into_keys());
+            informed.clear();
         }
+        let mut members = member_numbers(core);
+        informed.retain(|node| members.contains(node));
+        members.retain(|node| !informed.contains(node));
+        informed.extend(exchange_power_failures(core, members).await);
+        core.env.sleep(SPREAD_INTERVAL).await;
     }
+}
 
-    /// Whether a member may have lost power since a write that had this age at that time. One is enough, because the
-    /// others may have joined later.
-    pub(super) async fn has_lost_power(&self, write_age: (u64, Instant)) -> Result<bool> {
-        self.exchange_power_failures(self.member_numbers()).await;
-        let least_ms = least(&self.power_failures()?.ages_ms);
-        Ok(least_ms < u64::MAX && least_ms <= grown(write_age, self.env.now()))
-    }
+/// Whether a member may have lost power since a write that had this age at that time. One is enough, because the
+/// others may have joined later.
+pub(super) async fn has_lost_power(core: &NodeCore, write_age: (u64, Instant)) -> Result<bool> {
+    exchange_power_failures(core, member_numbers(core)).await;
+    let least_ms = least(&power_failures(core)?.ages_ms);
+    Ok(least_ms < u64::MAX && least_ms <= grown(write_age, core.env.now()))
 }

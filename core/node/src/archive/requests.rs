@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::power::{has_lost_power, learn_power_failures, power_failures};
 use super::status::{ArchiveStatus, Heard, is_permanent};
+use super::watermark::{raise_watermark, watermark};
 use crate::NodeCore;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
@@ -20,119 +22,122 @@ const ASK_INTERVAL: Duration = Duration::from_secs(2);
 /// A wait ends after this time, because its caller may have gone. One that is still there begins another.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-impl NodeCore {
-    /// Sends a request about the archive to a member, which may be this node.
-    pub(super) fn ask_member(
-        &self,
-        node: NodeNumber,
-        request: Kind,
-        deadline: Deadline,
-    ) -> BoxFuture<'_, Result<Kind>> {
-        Box::pin(async move {
-            if self.topology.number() == Some(node) {
-                return self.answer_archive(request, node).await;
-            }
-            let request = Request::Control(control::encode(request));
-            match self
-                .peers
-                .call(node, request, deadline)
-                .await?
-                .into_result()?
-            {
-                Response::Control(bytes) => control::accept_reply(control::decode(&bytes)?),
-                _ => Err(control::unexpected_reply("a request about the archive")),
-            }
-        })
-    }
+/// Sends a request about the archive to a member, which may be this node.
+pub(super) fn ask_member(
+    core: &NodeCore,
+    node: NodeNumber,
+    request: Kind,
+    deadline: Deadline,
+) -> BoxFuture<'_, Result<Kind>> {
+    Box::pin(async move {
+        if core.topology.number() == Some(node) {
+            return answer_archive(core, request, node).await;
+        }
+        let request = Request::Control(control::encode(request));
+        match core
+            .peers
+            .call(node, request, deadline)
+            .await?
+            .into_result()?
+        {
+            Response::Control(bytes) => control::accept_reply(control::decode(&bytes)?),
+            _ => Err(control::unexpected_reply("a request about the archive")),
+        }
+    })
+}
 
-    /// Answers a member's request about the archive. This node needs no access to the archive for that.
-    pub(crate) async fn answer_archive(&self, request: Kind, from: NodeNumber) -> Result<Kind> {
-        let serving = self.serving()?;
-        match request {
-            Kind::PollArchive(poll) => self.answer_poll(poll).await.map(Kind::PolledArchive),
-            Kind::FetchChanges(FetchChanges {
-                shard,
-                since,
-                after,
-            }) => {
-                let page = serving.eventual.changes_page(shard, since, after.as_ref());
-                let page = page.await?;
-                if from != serving.number {
-                    for item in &page.items {
-                        check_record(&item.key, item.record.as_deref().unwrap_or_default())?;
-                    }
+/// Answers a member's request about the archive. This node needs no access to the archive for that.
+pub(crate) async fn answer_archive(
+    core: &NodeCore,
+    request: Kind,
+    from: NodeNumber,
+) -> Result<Kind> {
+    let serving = core.serving()?;
+    match request {
+        Kind::PollArchive(poll) => answer_poll(core, poll).await.map(Kind::PolledArchive),
+        Kind::FetchChanges(FetchChanges {
+            shard,
+            since,
+            after,
+        }) => {
+            let page = serving.eventual.changes_page(shard, since, after.as_ref());
+            let page = page.await?;
+            if from != serving.number {
+                for item in &page.items {
+                    check_record(&item.key, item.record.as_deref().unwrap_or_default())?;
                 }
-                Ok(Kind::Changes(page))
             }
-            Kind::ArchiveNews(news) => {
-                self.hear_archiver(news, from);
-                // News demand nothing: this ticket is only an acknowledgement.
-                Ok(Kind::ArchiveTicket(self.ticket(0)))
-            }
-            Kind::HurryArchive(_) => Ok(Kind::ArchiveTicket(
-                self.ticket(self.archive_status.demand()),
-            )),
-            Kind::AskWatermark(ask) => {
-                let unix_ms = if ask.raises {
-                    self.raise_watermark(ask.created_ms).await?
-                } else {
-                    self.watermark(ask.created_ms)?
-                };
-                Ok(Kind::Watermark(Watermark { unix_ms }))
-            }
-            Kind::PowerFailures(heard) => {
-                self.learn_power_failures(heard)?;
-                self.power_failures().map(Kind::PowerFailures)
-            }
-            _ => Err(Error::invalid("not a request about the archive")),
+            Ok(Kind::Changes(page))
         }
+        Kind::ArchiveNews(news) => {
+            hear_archiver(core, news, from);
+            // News demand nothing: this ticket is only an acknowledgement.
+            Ok(Kind::ArchiveTicket(ticket(core, 0)))
+        }
+        Kind::HurryArchive(_) => Ok(Kind::ArchiveTicket(ticket(
+            core,
+            core.archive_status.demand(),
+        ))),
+        Kind::AskWatermark(ask) => {
+            let unix_ms = if ask.raises {
+                raise_watermark(core, ask.created_ms).await?
+            } else {
+                watermark(core, ask.created_ms)?
+            };
+            Ok(Kind::Watermark(Watermark { unix_ms }))
+        }
+        Kind::PowerFailures(heard) => {
+            learn_power_failures(core, heard)?;
+            power_failures(core).map(Kind::PowerFailures)
+        }
+        _ => Err(Error::invalid("not a request about the archive")),
     }
+}
 
-    pub(super) fn hear_archiver(&self, news: ArchiveNews, from: NodeNumber) {
-        let Ok(serving) = self.serving() else {
-            return;
-        };
-        // Without the setting, this node would not notice that the archive is turned off.
-        if self.settings.archive.is_some() {
-            let archived_ms = news.eventual_ms.unwrap_or(0);
-            serving.eventual.collector.set_archived_ms(archived_ms);
-        }
-        self.archive_status.hear(news, from, serving.number);
+pub(super) fn hear_archiver(core: &NodeCore, news: ArchiveNews, from: NodeNumber) {
+    let Ok(serving) = core.serving() else {
+        return;
+    };
+    // Without the setting, this node would not notice that the archive is turned off.
+    if core.settings.archive.is_some() {
+        let archived_ms = news.eventual_ms.unwrap_or(0);
+        serving.eventual.collector.set_archived_ms(archived_ms);
     }
+    core.archive_status.hear(news, from, serving.number);
+}
 
-    fn ticket(&self, demand: u64) -> ArchiveTicket {
-        ArchiveTicket {
-            nonce: self.identity.nonce,
-            demand,
-        }
+fn ticket(core: &NodeCore, demand: u64) -> ArchiveTicket {
+    ArchiveTicket {
+        nonce: core.identity.nonce,
+        demand,
     }
+}
 
-    async fn answer_poll(&self, poll: PollArchive) -> Result<PolledArchive> {
-        if matches!(poll.marks, ArchiveMarks::Lost(_)) {
-            // A recovery waits for this answer, and an owner with a failed disk can take no topology.
-            self.topology.catch_up(poll.epoch).await;
-        } else {
-            self.topology.catch_up_or_refuse(poll.epoch).await?;
-        }
-        let serving = self.serving()?;
-        let topology = current(self.topology.as_ref())?;
-        let mut answer = PolledArchive::default();
-        match &poll.marks {
-            ArchiveMarks::Strong(marks) => {
-                answer.ahead.extend(serving.strong.ahead_of(marks).await?);
-            }
-            ArchiveMarks::Lost(marks) => answer.ahead.extend(serving.strong.caught_up_with(marks)?),
-            ArchiveMarks::Eventual(marks) => {
-                answer.copies = serving.eventual.poll_changes(&topology, marks).await;
-                let engine = self.engine.as_ref();
-                answer.is_damaged = knows_damage(engine) || has_lost_data(engine);
-            }
-        }
-        // A former owner deletes its replicas, which would then seem unchanged.
-        answer.epoch = topology.epoch;
-        answer.last_epoch = current(self.topology.as_ref())?.epoch;
-        Ok(answer)
+async fn answer_poll(core: &NodeCore, poll: PollArchive) -> Result<PolledArchive> {
+    if matches!(poll.marks, ArchiveMarks::Lost(_)) {
+        // A recovery waits for this answer, and an owner with a failed disk can take no topology.
+        core.topology.catch_up(poll.epoch).await;
+    } else {
+        core.topology.catch_up_or_refuse(poll.epoch).await?;
     }
+    let serving = core.serving()?;
+    let topology = current(core.topology.as_ref())?;
+    let mut answer = PolledArchive::default();
+    match &poll.marks {
+        ArchiveMarks::Strong(marks) => {
+            answer.ahead.extend(serving.strong.ahead_of(marks).await?);
+        }
+        ArchiveMarks::Lost(marks) => answer.ahead.extend(serving.strong.caught_up_with(marks)?),
+        ArchiveMarks::Eventual(marks) => {
+            answer.copies = serving.eventual.poll_changes(&topology, marks).await;
+            let engine = core.engine.as_ref();
+            answer.is_damaged = knows_damage(engine) || has_lost_data(engine);
+        }
+    }
+    // A former owner deletes its replicas, which would then seem unchanged.
+    answer.epoch = topology.epoch;
+    answer.last_epoch = current(core.topology.as_ref())?.epoch;
+    Ok(answer)
 }
 
 /// Waits until the archive has all writes that were acknowledged before this call. `report` gets what it waits for.
@@ -175,7 +180,8 @@ pub(crate) async fn await_archived(
             && !has_ticket
         {
             let request = Kind::HurryArchive(HurryArchive {});
-            if let Ok(Kind::ArchiveTicket(new)) = core.ask_member(archiver, request, deadline).await
+            if let Ok(Kind::ArchiveTicket(new)) =
+                ask_member(&core, archiver, request, deadline).await
             {
                 ticket = Some(new);
             }
@@ -196,7 +202,7 @@ pub(crate) async fn await_archived(
     if let Some(error) = status.mismatch() {
         return Err(error);
     }
-    if core.has_lost_power(write_age).await? {
+    if has_lost_power(&core, write_age).await? {
         return Err(Error::new(
             ErrorKind::ConditionFailed,
             "members have lost power since",

@@ -7,17 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join};
 
+use crate::archive::recovery::is_verdict_pending;
 use ringkeep_peers::TransactRequest;
+use ringkeep_store::load_archived;
 use ringkeep_strong::ShardLoad;
 
 use super::head::HeadWriter;
 use super::loader::Loader;
-use super::recovery::{new_loads, overtaken_loads};
 use super::status::SLOW_LINK_ADVICE;
+use super::verdict::{new_loads, overtaken_loads};
 use super::{eventual, strong};
-use crate::NodeCore;
 use crate::administration::version_floor;
 use crate::notice;
+use crate::{NodeCore, life};
 use ringkeep_archive::{Content, Head, Item, Restore, Spool};
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::{Epoch, Time};
@@ -59,67 +61,65 @@ pub(super) fn overtaken(text: &str) -> Error {
     Error::new(ErrorKind::QuorumUnavailable, text.to_owned())
 }
 
-impl NodeCore {
-    /// The head of another cluster, if this one is new and waits for it.
-    ///
-    /// # Errors
-    /// Those of the archive and of `check_inheritable`.
-    pub(crate) async fn head_to_take_over(&self) -> Result<Option<Arc<Head>>> {
-        let own = self.topology.current().filter(|own| own.opening);
-        let (Some(own), Some(archive)) = (own, self.archive_status.archive()) else {
-            return Ok(None);
-        };
-        let head = archive
-            .read_head()
-            .await?
-            .filter(|head| head.roster.cluster != own.cluster);
-        if let Some(head) = &head {
-            self.check_inheritable(head)?;
-        }
-        Ok(head)
+/// The head of another cluster, if this one is new and waits for it.
+///
+/// # Errors
+/// Those of the archive and of `check_inheritable`.
+pub(crate) async fn head_to_take_over(core: &NodeCore) -> Result<Option<Arc<Head>>> {
+    let own = core.topology.current().filter(|own| own.opening);
+    let (Some(own), Some(archive)) = (own, core.archive_status.archive()) else {
+        return Ok(None);
+    };
+    let head = archive
+        .read_head()
+        .await?
+        .filter(|head| head.roster.cluster != own.cluster);
+    if let Some(head) = &head {
+        check_inheritable(core, head)?;
     }
+    Ok(head)
+}
 
-    /// Checks that a new cluster with this node's settings could continue with the data of another cluster's head.
-    pub(crate) fn check_inheritable(&self, head: &Head) -> Result<()> {
-        let topology = self.topology.current();
-        if topology
-            .as_ref()
-            .is_some_and(|own| !own.opening || own.cluster == head.roster.cluster)
-        {
-            return Ok(());
-        }
-        let name = &self.settings.cluster_name;
-        let partitions = topology
-            .as_ref()
-            .map_or(self.settings.partitions, |own| own.partitions);
-        let quoted = |name: &Option<String>| format!("{:?}", name.as_deref().unwrap_or_default());
-        let fault = if head.name != *name {
-            format!(
-                "it belongs to a cluster with the name {}, not {}: correct cluster_name, or give this cluster its own prefix",
-                quoted(&head.name),
-                quoted(name)
-            )
-        } else if !head.is_complete() {
-            "its cluster has ended before all data was uploaded: start that cluster with its disks. Otherwise use \
-             another prefix, and try \"ringkeep cluster restore\", which loads the last complete point"
-                .to_owned()
-        } else if head.partitions != partitions {
-            format!(
-                "it has {} partitions, not {partitions}: set partitions={0}, and start all nodes on empty directories",
-                head.partitions
-            )
-        } else if topology.as_ref().is_some_and(|own| own.generation > 1) {
-            "it was replaced during the restore: start all nodes on empty directories".to_owned()
-        } else if let Some(topology) = topology {
-            return topology
-                .next()
-                .with_inheritance(&inheritance(head))
-                .map(drop);
-        } else {
-            return Ok(());
-        };
-        Err(Error::invalid(fault))
+/// Checks that a new cluster with this node's settings could continue with the data of another cluster's head.
+pub(crate) fn check_inheritable(core: &NodeCore, head: &Head) -> Result<()> {
+    let topology = core.topology.current();
+    if topology
+        .as_ref()
+        .is_some_and(|own| !own.opening || own.cluster == head.roster.cluster)
+    {
+        return Ok(());
     }
+    let name = &core.settings.cluster_name;
+    let partitions = topology
+        .as_ref()
+        .map_or(core.settings.partitions, |own| own.partitions);
+    let quoted = |name: &Option<String>| format!("{:?}", name.as_deref().unwrap_or_default());
+    let fault = if head.name != *name {
+        format!(
+            "it belongs to a cluster with the name {}, not {}: correct cluster_name, or give this cluster its own prefix",
+            quoted(&head.name),
+            quoted(name)
+        )
+    } else if !head.is_complete() {
+        "its cluster has ended before all data was uploaded: start that cluster with its disks. Otherwise use \
+         another prefix, and try \"ringkeep cluster restore\", which loads the last complete point"
+            .to_owned()
+    } else if head.partitions != partitions {
+        format!(
+            "it has {} partitions, not {partitions}: set partitions={0}, and start all nodes on empty directories",
+            head.partitions
+        )
+    } else if topology.as_ref().is_some_and(|own| own.generation > 1) {
+        "it was replaced during the restore: start all nodes on empty directories".to_owned()
+    } else if let Some(topology) = topology {
+        return topology
+            .next()
+            .with_inheritance(&inheritance(head))
+            .map(drop);
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid(fault))
 }
 
 fn inheritance(head: &Head) -> Inheritance {
@@ -148,7 +148,7 @@ impl HeadWriter {
         if seen.roster.cluster == cluster {
             return Ok(());
         }
-        core.check_inheritable(&seen)?;
+        check_inheritable(core, &seen)?;
         let spool = self.keep_downloads().await;
         if check == Check::Segments {
             let progress = |done: f64| {
@@ -222,7 +222,7 @@ impl HeadWriter {
         let head = self.read_or_create().await?;
         self.check_own(&head)?;
         let head = self.without_abandoned_load(head).await?;
-        if self.core.is_verdict_pending(&head) || !new_loads(&topology, &head).is_empty() {
+        if is_verdict_pending(&self.core, &head) || !new_loads(&topology, &head).is_empty() {
             return Err(overtaken("the members have not agreed on the recovery yet"));
         }
         if let Some(restore) = &head.restore {
@@ -260,7 +260,7 @@ impl HeadWriter {
         }
         let is_abandoned = |restore: &Restore| {
             let has_begun = topology.load_floor >= restore.floor && !restore.shards.is_empty();
-            has_begun && !topology.is_loading_any()
+            has_begun && !topology.loads().is_loading_any()
         };
         if !head.restore.as_ref().is_some_and(is_abandoned) {
             return Ok(head);
@@ -432,7 +432,7 @@ impl<'a> Load<'a> {
                 .restore
                 .shards
                 .iter()
-                .any(|shard| topology.is_ownerless(*shard))
+                .any(|shard| topology.waivers().is_ownerless(*shard))
             {
                 return Ok(());
             }
@@ -585,8 +585,7 @@ impl<'a> Load<'a> {
                 .await?;
         }
         let store = self.loader.store(values.iter().map(Item::byte_len).sum());
-        store
-            .load_archived(&self.head.buckets, values)
+        load_archived(&store, &self.head.buckets, values)
             .await
             .map_err(with_slow_link_advice)?;
         *self.loaded.lock() = Some(last);
@@ -603,10 +602,7 @@ impl<'a> Load<'a> {
         };
         let check = || self.loader.check_lease();
         for shard in self.restore.shards.iter().filter(is_strong) {
-            self.writer
-                .core
-                .discard(*shard, self.restore.floor, &check)
-                .await?;
+            life::discard(&self.writer.core, *shard, self.restore.floor, &check).await?;
         }
         Ok(())
     }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::archiver::NEWS_INTERVAL;
 use super::power::Ages;
 use super::watermark::Watermarks;
 use crate::life::SharedLife;
@@ -17,6 +16,9 @@ use ringkeep_base::watched::Watched;
 use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
 use ringkeep_life::{Life, Reach, Wait};
 use ringkeep_wire::control::ArchiveNews;
+
+/// The longest pause between two news.
+pub(super) const NEWS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Eventual buckets are archived once in this many intervals.
 pub(super) const EVENTUAL_INTERVALS: u32 = 6;

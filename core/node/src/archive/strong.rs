@@ -204,7 +204,7 @@ impl Snapshot<'_> {
         let is_behind = first.is_whole && first.position < self.since;
         let leader = self.since.term.leader;
         let topology = self.writer.topology();
-        is_committed && is_behind && topology.is_ok_and(|known| known.is_gone(leader))
+        is_committed && is_behind && topology.is_ok_and(|known| known.membership().is_gone(leader))
     }
 
     async fn add_to(mut self, upload: &mut Upload<'_>, first: Result<SnapshotPage>) -> Result<()> {

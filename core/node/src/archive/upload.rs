@@ -96,7 +96,7 @@ impl<'a> Upload<'a> {
 
     /// Leaves a shard out if its owners may have less than the archive. Returns whether it did.
     pub(super) fn skips(&mut self, topology: &Topology, shard: ShardId) -> bool {
-        let reason = if self.base.is_loading(shard) || topology.is_loading(shard) {
+        let reason = if self.base.is_loading(shard) || topology.loads().is_loading(shard) {
             "is being loaded from it"
         } else if topology.epoch < self.base.roster.epoch && topology.is_joint(shard.partition) {
             "may have other owners by now"

@@ -1,6 +1,6 @@
 //! Keeps directories from old disk images away from the archive. Each member stores a **watermark**: a time that rises
 //! while its cluster archives. The head records them, so a directory with a lower one is older than the archive.
-//! A newcomer inherits the watermark of the members whose data it copies, because the head may never list it.
+//! A new member inherits the watermark of the members whose data it copies, because the head may never list it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
 
 use super::head::HeadWriter;
+use super::requests::ask_member;
 use crate::NodeCore;
 use ringkeep_archive::Head;
 use ringkeep_base::error::Detail;
@@ -21,9 +22,9 @@ use ringkeep_wire::control::{AskWatermark, Kind};
 /// The longest wait for the own watermark. The last upload matters most when the disk fails.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Stands for any archive, in place of the time of its creation. A newcomer may not know that yet.
+/// Stands for any archive, in place of the time of its creation. A new member may not know that yet.
 const ANY_ARCHIVE: u64 = 0;
-/// The watermarks may rise by this many milliseconds before the head lists a newcomer.
+/// The watermarks may rise by this many milliseconds before the head lists a new member.
 const LISTING_MS: u64 = 30_000;
 
 /// The watermarks of members for one archive.
@@ -54,27 +55,25 @@ fn is_old(head: &Head, id: &str, watermark_ms: u64) -> bool {
     recorded.is_some_and(|member| member.watermark_ms > watermark_ms)
 }
 
-impl NodeCore {
-    pub(super) fn watermark(&self, created_ms: u64) -> Result<u64> {
-        let stored = self.engine.get(&key(created_ms))?;
-        Ok(stored.unwrap_or_default().try_get_u64().unwrap_or(0))
-    }
+pub(super) fn watermark(core: &NodeCore, created_ms: u64) -> Result<u64> {
+    let stored = core.engine.get(&key(created_ms))?;
+    Ok(stored.unwrap_or_default().try_get_u64().unwrap_or(0))
+}
 
-    /// Returns the new watermark once a power failure cannot take it back.
-    pub(super) async fn raise_watermark(&self, created_ms: u64) -> Result<u64> {
-        // Of two concurrent raises, the earlier one must not be stored last.
-        let (raised_ms, lsn) = {
-            let _exclusive = self.archive_status.watermarks.lock();
-            let raised_ms = self.env.unix_ms().max(self.watermark(created_ms)?);
-            let value = Bytes::copy_from_slice(&raised_ms.to_be_bytes());
-            let mut batch = Batch::new();
-            batch.put(key(ANY_ARCHIVE), value.clone());
-            batch.put(key(created_ms), value);
-            (raised_ms, self.engine.apply(batch)?)
-        };
-        self.engine.synced(lsn).await?;
-        Ok(raised_ms)
-    }
+/// Returns the new watermark once a power failure cannot take it back.
+pub(super) async fn raise_watermark(core: &NodeCore, created_ms: u64) -> Result<u64> {
+    // Of two concurrent raises, the earlier one must not be stored last.
+    let (raised_ms, lsn) = {
+        let _exclusive = core.archive_status.watermarks.lock();
+        let raised_ms = core.env.unix_ms().max(watermark(core, created_ms)?);
+        let value = Bytes::copy_from_slice(&raised_ms.to_be_bytes());
+        let mut batch = Batch::new();
+        batch.put(key(ANY_ARCHIVE), value.clone());
+        batch.put(key(created_ms), value);
+        (raised_ms, core.engine.apply(batch)?)
+    };
+    core.engine.synced(lsn).await?;
+    Ok(raised_ms)
 }
 
 impl HeadWriter {
@@ -85,7 +84,7 @@ impl HeadWriter {
         let is_other_process = writer.id == identity.id && writer.nonce != identity.nonce;
         let has_rival = is_other_process && writer.start >= identity.start;
         // A disk that fails must not stop the uploads.
-        let watermark_ms = self.core.watermark(head.created_ms).unwrap_or(u64::MAX);
+        let watermark_ms = watermark(&self.core, head.created_ms).unwrap_or(u64::MAX);
         if has_rival || is_old(head, &identity.id, watermark_ms) || self.has_old_origin(head) {
             return Err(Error::invalid(format!(
                 "it has data from a newer copy of the directory of {}: start that node on an empty directory",
@@ -98,7 +97,7 @@ impl HeadWriter {
     /// Stores the latest watermark of the members, unless this node has one.
     pub(super) async fn inherit_watermark(&self) -> Result<()> {
         let core = &self.core;
-        if core.watermark(ANY_ARCHIVE)? > 0 {
+        if watermark(core, ANY_ARCHIVE)? > 0 {
             return Ok(());
         }
         let members = Vec::from_iter(self.topology()?.members.keys().copied());
@@ -109,7 +108,7 @@ impl HeadWriter {
         let latest_ms = self.ask_watermarks(&members, ask).await.into_values().max();
         let _exclusive = core.archive_status.watermarks.lock();
         if let Some(latest_ms) = latest_ms
-            && latest_ms > core.watermark(ANY_ARCHIVE)?
+            && latest_ms > watermark(core, ANY_ARCHIVE)?
         {
             let mut batch = Batch::new();
             batch.put(
@@ -121,12 +120,12 @@ impl HeadWriter {
         Ok(())
     }
 
-    /// Whether this node is a newcomer whose data comes from directories that are older than all those of a head.
+    /// Whether this node is a new member whose data comes from directories that are older than all those of a head.
     fn has_old_origin(&self, head: &Head) -> bool {
         let core = &self.core;
-        let is_newcomer = || {
+        let is_new = || {
             head.roster.member(&core.identity.id).is_none()
-                && matches!(core.watermark(head.created_ms), Ok(0))
+                && matches!(watermark(core, head.created_ms), Ok(0))
         };
         let recorded = head.roster.members.iter().map(|member| member.watermark_ms);
         let earliest_ms = recorded
@@ -136,7 +135,7 @@ impl HeadWriter {
         let is_older = |inherited_ms: u64| {
             inherited_ms > 0 && inherited_ms.saturating_add(LISTING_MS) < earliest_ms
         };
-        is_newcomer() && core.watermark(ANY_ARCHIVE).is_ok_and(is_older)
+        is_new() && watermark(core, ANY_ARCHIVE).is_ok_and(is_older)
     }
 
     /// Checks that a majority of the voters has directories that are as new as a head.
@@ -149,7 +148,7 @@ impl HeadWriter {
         let watermarks = self.ask_watermarks(&topology.voters, ask).await;
         let mut old_ids = Vec::new();
         let mut current = 0;
-        let mut newcomers = 0;
+        let mut new_members = 0;
         for (voter, watermark_ms) in &watermarks {
             let Some(member) = topology.members.get(voter) else {
                 continue;
@@ -161,15 +160,15 @@ impl HeadWriter {
             } else if is_listed {
                 current += 1;
             } else {
-                newcomers += 1;
+                new_members += 1;
             }
         }
         if self.has_old_origin(head) {
             old_ids.push(&self.core.identity.id);
         }
-        // Newcomers may have copied the data of an old directory.
+        // New members may have copied the data of an old directory.
         if old_ids.is_empty() {
-            current += newcomers;
+            current += new_members;
         }
         if current >= majority(topology.voters.len()) {
             return Ok(());
@@ -223,7 +222,7 @@ impl HeadWriter {
     pub(super) async fn raise_own_watermark(&self, head: &Head) {
         let core = &self.core;
         let limit = core.env.deadline(SYNC_TIMEOUT);
-        if let Ok(Ok(raised_ms)) = limit.limit(core.raise_watermark(head.created_ms)).await
+        if let Ok(Ok(raised_ms)) = limit.limit(raise_watermark(core, head.created_ms)).await
             && let Some(me) = core.topology.number()
         {
             *core.archive_status.watermarks.lock() = Watermarks {
@@ -246,7 +245,7 @@ impl HeadWriter {
         asked.retain(|node| !core.peers.is_down(*node));
         let ask = |node: &NodeNumber| {
             let request = Kind::AskWatermark(request.clone());
-            deadline.limit(core.ask_member(*node, request, deadline))
+            deadline.limit(ask_member(core, *node, request, deadline))
         };
         let replies = join_all(asked.iter().map(ask)).await;
         let mut watermarks = BTreeMap::new();

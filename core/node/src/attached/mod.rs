@@ -3,11 +3,14 @@
 //! process ends, another one takes over.
 
 mod presence;
+mod socket;
 mod succession;
 mod visit;
 
 pub use visit::Visitor;
 pub(crate) use visit::{dismiss_visitor, engine_after_visitors};
+
+pub use socket::socket_in;
 
 use std::ops::Deref;
 use std::path::Path;
@@ -24,10 +27,8 @@ use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_store::remote::Client;
-use ringkeep_store::{Defaults, Driver, Store, Succession, Target};
+use ringkeep_store::{Defaults, Driver, Store, Succession, Target, driver_of};
 
-/// Name of the socket in the data directory.
-const SOCKET: &str = "attach.sock";
 /// A file that exists while the process of the node has a Redis port.
 const REDIS_PORT: &str = "attach.redis";
 /// The file that exists if the last process of the node had an archive. It has a hash of the URL.
@@ -40,23 +41,6 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the process of an ephemeral node waits for the others to end, before it leaves the node to them.
 const OTHERS_END_TIME: Duration = Duration::from_secs(1);
-
-/// The path of the socket through which other processes reach the node of a data directory.
-///
-/// # Errors
-/// `InvalidArgument` if it is not UTF-8, `Io` if the working directory is unknown.
-pub fn socket_in(directory: &Path) -> Result<String> {
-    // Absolute, because the program may change its working directory.
-    let socket = std::path::absolute(directory.join(SOCKET))
-        .map_err(|error| Error::io(directory.display(), error))?;
-    let text = || {
-        Error::invalid(format!(
-            "the path {} is not UTF-8: choose another directory",
-            socket.display()
-        ))
-    };
-    Ok(socket.to_str().ok_or_else(text)?.to_owned())
-}
 
 /// Opens the node, in the process that takes over.
 pub type OpenNode = Arc<dyn Fn(Settings, Env) -> BoxFuture<'static, Result<Node>> + Send + Sync>;
@@ -157,7 +141,6 @@ impl Attached {
     }
 
     /// Notes that this process is about to end. Returns whether all others that share an ephemeral node are, too.
-    #[doc(hidden)]
     #[must_use]
     pub fn withdraw(&self) -> bool {
         self.core
@@ -168,7 +151,6 @@ impl Attached {
     }
 
     /// Keeps the other processes from taking the node over until this one has ended. They would join the cluster again.
-    #[doc(hidden)]
     pub fn forbid_takeover(&self) {
         presence::announce_end(self.core.directory());
     }
@@ -456,9 +438,7 @@ impl AttachedCore {
 
     /// Whether another process runs the node. If so, this also fetches the topology and sets `found`.
     async fn client_answers(&self) -> bool {
-        let answered = self
-            .client
-            .driver()
+        let answered = driver_of(&self.client)
             .status(self.env.deadline(PROBE_TIMEOUT))
             .await
             .is_ok();
@@ -528,7 +508,7 @@ impl AttachedCore {
         if self.node.get().is_some() || self.client.topology().is_some() {
             return Ok(());
         }
-        self.client.driver().refresh(deadline).await
+        driver_of(&self.client).refresh(deadline).await
     }
 
     /// Adds to an error why there is no node.

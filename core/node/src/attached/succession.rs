@@ -7,13 +7,13 @@ use std::time::Duration;
 use super::{AttachedCore, PAUSE, PROBE_TIMEOUT};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_store::{Backend, ReadyWait, Succession};
+use ringkeep_store::{Backend, ReadyWait, Succession, driver_of};
 
 impl Succession for AttachedCore {
     fn backend(&self) -> Arc<dyn Backend> {
         match self.node.get() {
-            Some(node) => node.driver().backend(),
-            None => self.client.driver().backend(),
+            Some(node) => driver_of(node).backend(),
+            None => driver_of(&self.client).backend(),
         }
     }
 
@@ -71,7 +71,7 @@ impl Succession for AttachedCore {
                 }
                 let ended = tokio::select! {
                     biased;
-                    ended = wait(self.client.driver().backend().control()) => ended,
+                    ended = wait(driver_of(&self.client).backend().control()) => ended,
                     // This process has taken over, so its client may never get an answer.
                     () = self.found.wait(|_| self.node.get().map(drop)) => continue,
                 };
@@ -107,9 +107,9 @@ impl Succession for AttachedCore {
     fn abandon(&self) {
         self.closed.store(true, Ordering::Release);
         if let Some(node) = self.node.get() {
-            node.driver().abandon();
+            driver_of(node).abandon();
         }
-        self.client.driver().abandon();
+        driver_of(&self.client).abandon();
         // A takeover in progress needs its tasks to clean up.
         if self.turn.try_lock().is_ok() {
             self.env.stop();

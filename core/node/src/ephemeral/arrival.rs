@@ -114,7 +114,7 @@ impl Arrival {
     }
 
     /// Proposes the promotion of this node.
-    pub(crate) async fn end_probation(&self) {
+    pub(crate) async fn propose_promotion(&self) {
         if let Some(me) = self.topology.number() {
             let was_ready = self.life.phase().was_ready();
             let _promoted = self
@@ -180,7 +180,7 @@ impl Arrival {
         if self
             .topology
             .current()
-            .is_some_and(|known| known.is_loading_any())
+            .is_some_and(|known| known.loads().is_loading_any())
         {
             return Err(self.archive_status.load_obstacle());
         }
@@ -193,17 +193,21 @@ impl Arrival {
         let me = me.ok_or_else(|| unready("this node is no longer a member"))?;
         self.check_copies(me, &topology, &reports)?;
         check_members(me, &topology, &reports)?;
-        let awaits_probation =
-            topology.full_members().len() < topology.staying_members().len().min(COPIES_MIN);
+        let awaits_probation = topology.membership().full_members().len()
+            < topology
+                .membership()
+                .staying_members()
+                .len()
+                .min(COPIES_MIN);
         // A single member would stop with a second owner that crashes. So that one's application runs first.
-        let awaits_third =
-            topology.lacks_third_member() && !self.life.look(Life::has_outwaited_probation);
+        let awaits_third = topology.membership().lacks_third_member()
+            && !self.life.look(Life::has_outwaited_probation);
         if !awaits_probation || !awaits_third {
             self.life.tell(Event::Ready);
         }
         if awaits_probation {
             return Err(unready(
-                "the cluster needs a new member that is still on probation (probation_ms)",
+                "the cluster needs a new member that is still a learner (probation_ms)",
             ));
         }
         Ok(())
@@ -211,7 +215,7 @@ impl Arrival {
 
     fn check_copies(&self, me: NodeNumber, topology: &Topology, reports: &Reports) -> Result<()> {
         let missed = self.topology.missed();
-        for member in topology.full_members() {
+        for member in topology.membership().full_members() {
             if missed.contains_key(&member.number) || !reports.contains_key(&member.number) {
                 return Err(unready(format!(
                     "{} (n{}) does not answer, and has not been replaced yet: see \"ringkeep status\"",
@@ -241,7 +245,7 @@ fn check_members(me: NodeNumber, topology: &Topology, reports: &Reports) -> Resu
     for member in topology
         .members
         .values()
-        .filter(|member| !member.on_probation || member.number == me)
+        .filter(|member| !member.is_learner || member.number == me)
     {
         let obstacle = match reports.get(&member.number) {
             _ if topology.departing.contains_key(&member.number) => "is leaving",
@@ -266,7 +270,7 @@ fn partition_bytes(topology: &Topology, reports: &Reports) -> u64 {
     let mut sizes = reports.iter().filter_map(|(node, report)| {
         report
             .stored_bytes
-            .checked_div(topology.held_by(*node) as u64)
+            .checked_div(topology.move_plan().held_by(*node) as u64)
     });
     sizes.next().unwrap_or(0)
 }

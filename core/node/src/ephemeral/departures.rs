@@ -175,6 +175,7 @@ impl Departures {
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             let others = topology
+                .membership()
                 .staying_members()
                 .into_iter()
                 .map(|member| member.number);
@@ -216,11 +217,11 @@ impl Departures {
                 Some(_) => {}
                 None => {
                     self.topology.standing.begin_leave();
-                    let has_choice = topology.members.values().any(|member| member.on_probation)
+                    let has_choice = topology.members.values().any(|member| member.is_learner)
                         || !self.topology.missed().is_empty();
                     // Without a place, this node would leave one copy fewer behind.
                     if has_choice
-                        && !topology.is_on_probation(me)
+                        && !topology.learners().contains(me)
                         && self
                             .turn_over(|planner| planner.before_leave(me))
                             .await
@@ -368,10 +369,10 @@ impl Departures {
         let is_promoted = turnover
             .promoted
             .iter()
-            .all(|node| !next.is_on_probation(*node));
+            .all(|node| !next.learners().contains(*node));
         let is_removed = turnover
             .removed
-            .is_none_or(|node| next.is_removed(node) || next.is_former(node));
+            .is_none_or(|node| next.is_removed(node) || next.membership().is_former(node));
         if !is_promoted || !is_removed {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,
@@ -382,8 +383,8 @@ impl Departures {
             .removed
             .and_then(|node| topology.members.get(&node))
         {
-            let consequence = if member.on_probation {
-                "It was on probation, and owned nothing. Look for a crash in its log"
+            let consequence = if member.is_learner {
+                "It was a learner, and owned nothing. Look for a crash in its log"
             } else {
                 "The others have its data. Stop replicas with SIGTERM, and give them timeouts.close_ms"
             };

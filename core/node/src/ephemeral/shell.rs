@@ -16,11 +16,11 @@ const CAUGHT_SIGNALS: usize = 34;
 /// Checks that the platform's SIGTERM can reach this replica.
 ///
 /// # Errors
-/// `InvalidArgument` if a shell swallows it, unless `wait` is off or all seeds are on this machine.
-#[doc(hidden)]
+/// `InvalidArgument` if a shell swallows it, unless `wait_for_ready` is off or all seeds are on this machine.
 pub fn check_reached_by_sigterm(settings: &Settings) -> Result<()> {
-    let is_deployed =
-        settings.ephemeral && settings.wait && !settings.seeds.iter().all(|seed| is_local(seed));
+    let is_deployed = settings.ephemeral
+        && settings.wait_for_ready
+        && !settings.seeds.iter().all(|seed| is_local(seed));
     if is_deployed && is_shell(1) && ignores_sigterm(1) && is_command_of_container() {
         let text = "process 1 is a shell that ignores SIGTERM, so a deployment would kill replicas without a \
             handover: write \"exec\" before the command that starts the application";

@@ -40,12 +40,12 @@ pub(super) fn partitions_available(
     }
     let has_quorums = |partition: &PartitionId| {
         let is_loading = |bucket: &BucketId| {
-            topology.is_loading(ShardId {
+            topology.loads().is_loading(ShardId {
                 partition: *partition,
                 bucket: *bucket,
             })
         };
-        let has_idle_shards = topology.is_loading_any() || !topology.emptying.is_empty();
+        let has_idle_shards = topology.loads().is_loading_any() || !topology.emptying.is_empty();
         if has_idle_shards && topology.buckets.keys().any(is_loading) {
             return false;
         }
@@ -54,7 +54,7 @@ pub(super) fn partitions_available(
             // A new owner's answer always counts.
             let sure = |node: &NodeNumber| {
                 is_sure(*node, *partition)
-                    || topology.replica_set(*partition, bucket).is_newcomer(*node)
+                    || topology.replica_set(*partition, bucket).is_incoming(*node)
             };
             let sure: Vec<_> = up.iter().copied().filter(sure).collect();
             if bucket.kind == Kind::Strong {
@@ -82,7 +82,7 @@ fn has_majority(owners: &[NodeNumber], nodes: &[NodeNumber]) -> bool {
 mod tests {
     use super::*;
     use ringkeep_base::ids::ClusterId;
-    use ringkeep_ring::topology::Member;
+    use ringkeep_ring::member::Member;
     use ringkeep_ring::{Consistency, Level, Replicas};
 
     const PARTITIONS: u32 = 8;

@@ -67,9 +67,9 @@ pub(super) fn absence_notes(
         }
         _ => format!("start the missing members again. If they are lost for good, {command}"),
     };
-    let are_newcomers = absent
+    let are_learners = absent
         .iter()
-        .all(|member| topology.is_on_probation(number(member)));
+        .all(|member| topology.learners().contains(number(member)));
     let missing = BTreeSet::from_iter(absent.iter().map(|member| number(member)));
     let lacks_only_caches = absent.iter().all(is_ephemeral)
         && topology.without(&missing).given(&up).loss().is_none()
@@ -79,12 +79,12 @@ pub(super) fn absence_notes(
             .lost_cache_shards()
             .is_empty();
     let consequence = match topology.partitions - partitions_available {
-        0 if has_voters || are_newcomers => None,
+        0 if has_voters || are_learners => None,
         0 => Some(format!(
             "only {voters} of {} voters answer, so nobody can join or leave: {remedy}",
             topology.voters.len()
         )),
-        lacking if are_newcomers => Some(format!(
+        lacking if are_learners => Some(format!(
             "{lacking} of {} partitions wait for new members that do not answer: wait until they have returned \
             to their owners",
             topology.partitions
@@ -98,7 +98,7 @@ pub(super) fn absence_notes(
             topology.partitions
         )),
     };
-    let proven = topology.full_members();
+    let proven = topology.membership().full_members();
     let live = proven
         .iter()
         .filter(|member| up.contains_key(&member.number))
@@ -165,9 +165,9 @@ pub(super) fn moves_note(topology: &Topology, members: &[MemberInfo]) -> String 
             .members
             .get(&number)
             .is_some_and(|listed| !listed.ephemeral);
-        member.state == "down" && keeps_disk && topology.awaits_copies_by(number)
+        member.state == "down" && keeps_disk && topology.move_plan().awaits_copies_by(number)
     };
-    let moving = topology.moving();
+    let moving = topology.move_plan().moving();
     match members.iter().find(is_awaited) {
         Some(MemberInfo { id, number, .. }) => format!(
             "{moving} partitions still have to move, and wait for {id} (n{number}), which should receive some: \

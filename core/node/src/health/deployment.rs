@@ -14,13 +14,16 @@ pub(super) fn shortage_note(
     settings: &Settings,
 ) -> Option<String> {
     let live = topology
+        .membership()
         .full_members()
         .iter()
         .filter(|member| reachable.contains(&member.number))
         .count();
     let needed = members_min(settings);
-    let has_newcomers = reachable.iter().any(|node| topology.is_on_probation(*node));
-    let remedy = if has_newcomers {
+    let has_learners = reachable
+        .iter()
+        .any(|node| topology.learners().contains(*node));
+    let remedy = if has_learners {
         "new ones are taking their places"
     } else {
         "start more replicas, or lower expect"
@@ -30,14 +33,15 @@ pub(super) fn shortage_note(
 }
 
 pub(super) fn probation_notes(topology: &Topology) -> Vec<String> {
-    let newcomers = topology
+    let learners = topology
+        .membership()
         .staying_members()
         .into_iter()
-        .filter(|member| member.on_probation);
-    newcomers
+        .filter(|member| member.is_learner);
+    learners
         .map(|member| {
             format!(
-                "{} (n{}) is on probation: it neither owns nor votes yet",
+                "{} (n{}) is a learner: it neither owns nor votes yet",
                 member.id, member.number
             )
         })
@@ -58,7 +62,7 @@ pub(super) fn handover_note(needed: Duration, settings: &Settings) -> Option<Str
 
 /// Warns if one machine has a majority of the owners of a partition.
 pub(super) fn machine_note(topology: &Topology) -> Option<String> {
-    if !topology.has_ephemeral_members() {
+    if !topology.membership().has_ephemeral_members() {
         return None;
     }
     let is_at_risk = |partition: &PartitionId| {

@@ -22,87 +22,88 @@ pub struct PeerLoad {
     pub clock_ahead_ms: Option<i64>,
 }
 
-impl NodeCore {
-    /// All metrics, by name.
-    pub(crate) fn metrics_now(&self) -> Vec<(String, f64)> {
-        let stats = self.engine.stats();
-        #[expect(
-            clippy::cast_precision_loss,
-            reason = "a gauge needs 53 bits at the most"
-        )]
-        let gauge = |value: u64| value as f64;
-        let mut metrics = vec![
-            ("engine_memory_bytes".to_owned(), gauge(stats.memory_bytes)),
-            ("engine_log_bytes".to_owned(), gauge(stats.log_bytes)),
-            ("engine_table_bytes".to_owned(), gauge(stats.table_bytes)),
-            ("engine_tables".to_owned(), gauge(stats.tables)),
-            ("engine_batches_applied".to_owned(), gauge(stats.applied.0)),
-            (
-                "engine_background_failures".to_owned(),
-                gauge(stats.background_failures),
+/// All metrics, by name.
+pub(crate) fn metrics_now(core: &NodeCore) -> Vec<(String, f64)> {
+    let stats = core.engine.stats();
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "a gauge needs 53 bits at the most"
+    )]
+    let gauge = |value: u64| value as f64;
+    let mut metrics = vec![
+        ("engine_memory_bytes".to_owned(), gauge(stats.memory_bytes)),
+        ("engine_log_bytes".to_owned(), gauge(stats.log_bytes)),
+        ("engine_table_bytes".to_owned(), gauge(stats.table_bytes)),
+        ("engine_tables".to_owned(), gauge(stats.tables)),
+        ("engine_batches_applied".to_owned(), gauge(stats.applied.0)),
+        (
+            "engine_background_failures".to_owned(),
+            gauge(stats.background_failures),
+        ),
+        ("engine_damages".to_owned(), gauge(stats.damages)),
+        (
+            "replicas_out_of_sync".to_owned(),
+            gauge(core.health.unsettled() as u64),
+        ),
+        (
+            "partitions_lost".to_owned(),
+            gauge(
+                core.topology
+                    .current()
+                    .map_or(0, |topology| topology.lost.len()) as u64,
             ),
-            ("engine_damages".to_owned(), gauge(stats.damages)),
-            (
-                "replicas_out_of_sync".to_owned(),
-                gauge(self.health.unsettled() as u64),
+        ),
+        (
+            "partitions_moving".to_owned(),
+            gauge(
+                core.topology
+                    .current()
+                    .map_or(0, |t| t.move_plan().moving()) as u64,
             ),
-            (
-                "partitions_lost".to_owned(),
-                gauge(
-                    self.topology
-                        .current()
-                        .map_or(0, |topology| topology.lost.len()) as u64,
-                ),
-            ),
-            (
-                "partitions_moving".to_owned(),
-                gauge(self.topology.current().map_or(0, |t| t.moving()) as u64),
-            ),
-            (
-                "version_in_use".to_owned(),
-                gauge(self.topology.current().map_or(0, |t| t.version).into()),
-            ),
-            (
-                "topology_epoch".to_owned(),
-                gauge(self.topology.current().map_or(0, |t| t.epoch.number)),
-            ),
-            (
-                "gossip_bytes_sent".to_owned(),
-                gauge(self.gossip.bytes_sent()),
-            ),
-            (
-                "requests_refused_overloaded".to_owned(),
-                gauge(self.pool.refused()),
-            ),
-            ("clock_lead_ms".to_owned(), gauge(self.clock.lead_ms())),
-            (
-                "background_share".to_owned(),
-                self.latencies.throttle.share(),
-            ),
-            ("events".to_owned(), gauge(self.events.last())),
-        ];
-        let of_engines = engines(&self.serving).flat_map(|engine| engine.metrics());
-        metrics.extend(of_engines.map(|(name, value)| (name.to_owned(), gauge(value))));
-        let of_archive = self.archive_status.metrics().into_iter();
-        metrics.extend(of_archive.map(|(name, value)| (name.to_owned(), value)));
-        let problems = self.problems.current();
-        let there = |kind: ProblemKind| {
-            if problems.contains_key(&kind) {
-                1.0
-            } else {
-                0.0
-            }
-        };
-        metrics
-            .extend(ProblemKind::ALL.map(|kind| (format!("problem_{}", kind.name()), there(kind))));
-        let refused = self.rejections.counts();
-        metrics.extend(
-            refused
-                .into_iter()
-                .map(|(what, count)| (format!("refused_{what}"), gauge(count))),
-        );
-        metrics
-    }
+        ),
+        (
+            "version_in_use".to_owned(),
+            gauge(core.topology.current().map_or(0, |t| t.version).into()),
+        ),
+        (
+            "topology_epoch".to_owned(),
+            gauge(core.topology.current().map_or(0, |t| t.epoch.number)),
+        ),
+        (
+            "gossip_bytes_sent".to_owned(),
+            gauge(core.gossip.bytes_sent()),
+        ),
+        (
+            "requests_refused_overloaded".to_owned(),
+            gauge(core.pool.refused()),
+        ),
+        ("clock_lead_ms".to_owned(), gauge(core.clock.lead_ms())),
+        (
+            "background_share".to_owned(),
+            core.latencies.throttle.share(),
+        ),
+        ("events".to_owned(), gauge(core.events.last())),
+    ];
+    let of_engines = engines(&core.serving).flat_map(|engine| engine.metrics());
+    metrics.extend(of_engines.map(|(name, value)| (name.to_owned(), gauge(value))));
+    let of_archive = core.archive_status.metrics().into_iter();
+    metrics.extend(of_archive.map(|(name, value)| (name.to_owned(), value)));
+    let problems = core.problems.current();
+    let there = |kind: ProblemKind| {
+        if problems.contains_key(&kind) {
+            1.0
+        } else {
+            0.0
+        }
+    };
+    metrics.extend(ProblemKind::ALL.map(|kind| (format!("problem_{}", kind.name()), there(kind))));
+    let refused = core.rejections.counts();
+    metrics.extend(
+        refused
+            .into_iter()
+            .map(|(what, count)| (format!("refused_{what}"), gauge(count))),
+    );
+    metrics
 }
 
 impl Node {

@@ -15,5 +15,6 @@ pub(crate) use clock::NodeClock;
 pub(crate) use latency::{Latencies, Served, lacks_room};
 pub use latency::{Operation, OperationLatency};
 pub use metrics::PeerLoad;
+pub(crate) use metrics::metrics_now;
 pub(crate) use problems::{ProblemKind, ProblemMonitor, shared_problems};
 pub(crate) use status::Health;

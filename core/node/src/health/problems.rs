@@ -330,7 +330,7 @@ impl ProblemMonitor {
             let mut text = format!(
                 "{short} partitions lack a complete replica: do not stop a node until they are repaired"
             );
-            if topology.needs_waiver_in(recovering) {
+            if topology.waivers().needs_waiver_in(recovering) {
                 text.push_str(
                     ". Some have also lost an owner. They go on once their other owners, most voters and the archive, \
                     if there is one, answer",
@@ -346,7 +346,7 @@ impl ProblemMonitor {
             );
             found.insert(ProblemKind::DataLost, text);
         }
-        if !topology.is_loading_any() {
+        if !topology.loads().is_loading_any() {
             if let Some(text) = self.archive_status.problem() {
                 found.insert(ProblemKind::ArchiveBehind, text);
             } else if let Some(text) = self.archive_status.own_problem() {
@@ -485,7 +485,7 @@ fn lag_text(
 
 /// Counts partitions that gain owners in a move and do not have them yet.
 fn partitions_short(topology: &Topology) -> usize {
-    if !topology.is_moving() {
+    if !topology.move_plan().is_moving() {
         return 0;
     }
     let is_short = |partition: &PartitionId| {

@@ -25,7 +25,7 @@ use ringkeep_store::{MemberInfo, Readiness, Status};
 /// The application is told about a member that has been silent for this long. A restart takes less.
 const SILENCE_ANNOUNCED: Duration = Duration::from_secs(5);
 /// The same for a replica that has not been ready yet. On a busy machine, it needs this long to connect to all.
-const NEWCOMER_SILENCE_ANNOUNCED: Duration = Duration::from_secs(20);
+const LEARNER_SILENCE_ANNOUNCED: Duration = Duration::from_secs(20);
 
 /// Reports the status of the cluster as this node sees it, and whether it is ready.
 pub(crate) struct Health {
@@ -130,14 +130,14 @@ impl Health {
         if all_up {
             notes.extend(seats_note(&topology));
         }
-        let moving = topology.moving();
+        let moving = topology.move_plan().moving();
         let health = match (all_up && notes.is_empty() && moving == 0, available) {
             (true, true) => "healthy",
             (_, true) => "degraded",
             (_, false) => "unavailable",
         };
         let absences = self.absence_notes(&topology, &members, partitions_available);
-        if topology.is_loading_any() {
+        if topology.loads().is_loading_any() {
             let obstacle = self.topology.load_obstacle();
             notes.insert(0, obstacle.message().to_owned());
         } else if !available && absences.is_empty() && refusing.is_empty() {
@@ -207,11 +207,11 @@ impl Health {
         let silence = if self.context.life.phase().was_ready() {
             SILENCE_ANNOUNCED
         } else {
-            NEWCOMER_SILENCE_ANNOUNCED
+            LEARNER_SILENCE_ANNOUNCED
         };
         let mut missed = self.topology.missed();
         missed.retain(|node, time| {
-            *time >= silence && !topology.is_on_probation(*node) && !topology.is_removed(*node)
+            *time >= silence && !topology.learners().contains(*node) && !topology.is_removed(*node)
         });
         let silent: BTreeSet<_> = missed.into_keys().collect();
         let announced = std::mem::replace(&mut *self.announced.lock(), silent.clone());
@@ -365,7 +365,7 @@ impl Health {
             )
         };
         let stays = |(node, _): &(NodeNumber, u32)| {
-            !topology.is_removed(*node) && !topology.is_former(*node)
+            !topology.is_removed(*node) && !topology.membership().is_former(*node)
         };
         waits_for.into_iter().filter(stays).map(note).collect()
     }

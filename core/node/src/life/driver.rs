@@ -7,11 +7,13 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
+use super::discard::empty_caches;
+use super::observe::{head_event, probe, view};
 use super::{Incarnation, Incarnations, marks};
-use crate::NodeCore;
 use crate::archive::{Check, HeadWriter, is_permanent};
 use crate::notice;
 use crate::topology::REMOVED_REMEDY;
+use crate::{NodeCore, archive};
 use ringkeep_archive::Head;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::{Error, Result};
@@ -65,7 +67,7 @@ pub(super) async fn run(incarnations: Arc<Incarnations>) {
     };
     loop {
         let core = incarnations.current();
-        core.notice_end();
+        notice_end(&core);
         if next_tick.passed() {
             look(&core);
             notices.log(&core);
@@ -105,7 +107,7 @@ pub(super) async fn tend_kept(incarnations: Arc<Incarnations>) {
 /// `InvalidArgument` if the cluster has gone on without a member that cannot join again by itself.
 pub(crate) async fn begin(core: &Arc<NodeCore>) -> Result<()> {
     let engine = core.engine.as_ref();
-    let view = core.view();
+    let view = view(core);
     let directory = match (&core.incarnation, &view) {
         (Incarnation::Applicant(former), _) => Directory::Former(former.clone()),
         (_, None) => Directory::Empty,
@@ -145,7 +147,7 @@ pub(crate) fn look(core: &NodeCore) {
 }
 
 fn observe(core: &NodeCore) {
-    if let Some(view) = core.view() {
+    if let Some(view) = view(core) {
         core.life.tell(Event::Observed(view));
     }
 }
@@ -155,7 +157,7 @@ fn tell_head(core: &NodeCore, read: Result<Option<Arc<Head>>>) {
     let refusal = match &read {
         Ok(head) => head
             .as_ref()
-            .and_then(|head| core.check_inheritable(head).err()),
+            .and_then(|head| archive::check_inheritable(core, head).err()),
         Err(error) => Some(error.clone()),
     };
     core.archive_status.note_read(refusal);
@@ -171,7 +173,7 @@ fn tell_head(core: &NodeCore, read: Result<Option<Arc<Head>>>) {
     if let Some(head) = head.as_ref().filter(is_own) {
         core.archive_status.begin_with(head);
     }
-    core.life.tell(core.head_event(head.as_deref()));
+    core.life.tell(head_event(core, head.as_deref()));
 }
 
 fn overtaken() -> Error {
@@ -195,7 +197,7 @@ impl Running {
                     request_head(&core, action).await;
                 }
                 Action::SetAside(unsaved) => set_aside(&incarnations, &core, unsaved).await,
-                Action::Yield => core.yield_place().await,
+                Action::Yield => archive::yield_place(&core).await,
                 Action::Stop => core.gate.fence(&overtaken()),
                 _ => tokio::select! {
                     biased;
@@ -231,13 +233,13 @@ async fn act(core: &Arc<NodeCore>, action: Action) {
             marks::set_worked_ms(core.engine.as_ref(), unix_ms);
             core.env.sleep(core.life.config.times.renewal).await;
         }
-        Action::Promote => core.arrival.end_probation().await,
+        Action::Promote => core.arrival.propose_promotion().await,
         Action::RemoveSilent => core.departures.remove_silent().await,
-        Action::EmptyCaches => drop(core.empty_caches().await),
-        Action::ReportLoss => drop(core.report_regained().await),
+        Action::EmptyCaches => drop(empty_caches(core).await),
+        Action::ReportLoss => drop(report_regained(core).await),
         Action::Waive => {
             // The status names what a waiver waits for.
-            let _waived = Box::pin(core.waive_stranded()).await;
+            let _waived = Box::pin(archive::waive_stranded(core)).await;
             core.env.sleep(RETRY_PAUSE).await;
         }
         _ => {
@@ -263,7 +265,7 @@ async fn act_on_archive(writer: &HeadWriter, action: Action) -> Result<()> {
         Action::Probe => {
             if let Some(head) = writer.archive.known_head() {
                 core.life
-                    .tell(Event::Probed(core.probe(&head.roster).await));
+                    .tell(Event::Probed(probe(core, &head.roster).await));
             }
             return Ok(());
         }
@@ -302,32 +304,30 @@ async fn set_aside(incarnations: &Incarnations, core: &NodeCore, unsaved: Unsave
     }
 }
 
-impl NodeCore {
-    /// Reports the partitions that this member may serve without their data.
-    async fn report_regained(&self) -> Result<()> {
-        let partitions = marks::regained(self.engine.as_ref())?;
-        let count = partitions.len();
-        let deadline = self.env.deadline(self.settings.timeout());
-        let change = TopologyChange::ReportLoss(partitions);
-        self.agreement.propose(&change, deadline).await?;
-        notice::error(&format!(
-            "a recovery has undone changes of {count} partitions, whose data may have been dropped: the status \
-             reports them as lost"
-        ));
-        marks::clear(self.engine.as_ref(), marks::REGAINED).await
-    }
+/// Reports the partitions that this member may serve without their data.
+async fn report_regained(core: &NodeCore) -> Result<()> {
+    let partitions = marks::regained(core.engine.as_ref())?;
+    let count = partitions.len();
+    let deadline = core.env.deadline(core.settings.timeout());
+    let change = TopologyChange::ReportLoss(partitions);
+    core.agreement.propose(&change, deadline).await?;
+    notice::error(&format!(
+        "a recovery has undone changes of {count} partitions, whose data may have been dropped: the status \
+         reports them as lost"
+    ));
+    marks::clear(core.engine.as_ref(), marks::REGAINED).await
+}
 
-    /// Acts on a topology that this node could not take.
-    fn notice_end(&self) {
-        if let Some(error) = self.topology.outgrown() {
-            self.gate.fence(error);
-        }
-        if let Some(reason) = self.topology.standing.removal() {
-            self.gate.remove(reason);
-        }
-        if self.topology.has_left() {
-            self.gate.end_leave();
-        }
+/// Acts on a topology that this node could not take.
+fn notice_end(core: &NodeCore) {
+    if let Some(error) = core.topology.outgrown() {
+        core.gate.fence(error);
+    }
+    if let Some(reason) = core.topology.standing.removal() {
+        core.gate.remove(reason);
+    }
+    if core.topology.has_left() {
+        core.gate.end_leave();
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::observe::sole_writes;
 use super::{driver, marks};
 use crate::NodeCore;
 use crate::features::capabilities;
@@ -261,7 +262,7 @@ impl Incarnations {
                 return self.warn_of_directory(closed);
             };
             let unsaved = former.unsaved_at_close(&head.roster, has_ended(closed));
-            if let Some(unsaved) = unsaved.or_else(|| closed.sole_writes(&head.roster)) {
+            if let Some(unsaved) = unsaved.or_else(|| sole_writes(closed, &head.roster)) {
                 set_aside
                     .save(self.disk().as_ref(), &former.id, unsaved)
                     .await?;

@@ -15,6 +15,7 @@ mod observe;
 mod set_aside;
 mod shared;
 
+pub(crate) use discard::discard;
 pub(crate) use driver::{begin, look};
 pub(crate) use incarnations::{Incarnation, Incarnations};
 pub(crate) use set_aside::SetAside;

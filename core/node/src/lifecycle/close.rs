@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{NodeContext, ShutdownGate, engines};
-use crate::NodeCore;
 use crate::archive::CLOSING_TIME;
 use crate::ephemeral::Departures;
 use crate::topology::NodeTopology;
+use crate::{NodeCore, archive};
 use ringkeep_base::NodeNumber;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::Result;
@@ -136,7 +136,7 @@ impl Shutdown {
                 .context
                 .env
                 .deadline(deadline.remaining().max(timeout / 4));
-            archived = Box::pin(core.archive_at_close(limit)).await;
+            archived = Box::pin(archive::archive_at_close(core, limit)).await;
         }
         self.remove_socket();
         self.context.env.stop();

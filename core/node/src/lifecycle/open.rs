@@ -12,7 +12,8 @@ use super::identity::Identity;
 use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::archive::ArchiveStatus;
-use crate::attached::{dismiss_visitor, engine_after_visitors, socket_in};
+use crate::attached::socket_in;
+use crate::attached::{dismiss_visitor, engine_after_visitors};
 use crate::ephemeral::{Arrival, Departures};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::life::{self, Incarnation, Incarnations, marks};
@@ -21,7 +22,7 @@ use crate::topology::{
     AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos,
     Routing, UpgradeTimer, first_topology, founders, is_ephemeral, member,
 };
-use crate::{Node, NodeCore, NodeParts};
+use crate::{Node, NodeCore, NodeParts, archive};
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -512,7 +513,7 @@ impl NodeCore {
         self.joining.check_seeds().await?;
         life::begin(self).await?;
         self.activate().await?;
-        self.start_archiving();
+        archive::start_archiving(self);
         self.env.spawn(Arc::clone(self).watch_health());
         if self.settings.listen.is_some() {
             self.env.spawn(Arc::clone(&self.gossip).run());
@@ -578,7 +579,7 @@ impl NodeCore {
             self.env.spawn(
                 Arc::clone(&self.joining).tell(TopologyChange::Restart(id.clone(), ephemeral)),
             );
-        } else if topology.departure(id) == Some(Departure::Leaving) {
+        } else if topology.membership().departure(id) == Some(Departure::Leaving) {
             self.life.tell(ringkeep_life::Event::LeaveBegan);
         }
         // Announce this node to the others at once.
@@ -602,7 +603,7 @@ impl NodeCore {
     async fn follow_topologies(self: Arc<Self>) {
         let mut before = self.topology.newer_than(Epoch::default()).await;
         loop {
-            self.throttle.set_urgent(before.has_handover());
+            self.throttle.set_urgent(before.membership().has_handover());
             let topology = self.topology.newer_than(before.epoch).await;
             let was_restored =
                 topology.loading != before.loading || topology.emptying != before.emptying;

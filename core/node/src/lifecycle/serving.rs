@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use crate::NodeCore;
+use crate::{NodeCore, archive};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, PartitionId};
 use ringkeep_engines::{BucketEngine, Quarantine, damage_batch};
@@ -45,7 +45,7 @@ impl Serving {
             } else {
                 damage_batch(topology, number)
             };
-            core.note_power_failure(&mut batch)?;
+            archive::note_power_failure(core, &mut batch)?;
             core.engine.synced(core.engine.apply(batch)?).await?;
             core.engine.accept_opening()?;
         }

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::inquiry::answer_inquiry;
 use super::service::closed;
-use crate::NodeCore;
 use crate::archive::is_permanent;
+use crate::{NodeCore, archive};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_membership::state::ADDRESS_BYTES_MAX;
 use ringkeep_peers::TopologySource;
-use ringkeep_ring::topology::NODE_ID_BYTES_MAX;
+use ringkeep_ring::member::NODE_ID_BYTES_MAX;
 use ringkeep_storage::Batch;
 use ringkeep_store::Readiness;
 use ringkeep_wire::control::{self, Kind};
@@ -33,211 +34,209 @@ fn without_buckets(mut reply: Kind) -> Kind {
     reply
 }
 
-impl NodeCore {
-    /// Answers one control message. An error travels inside a message, which preserves its kind.
-    pub(super) async fn answer_control(
-        self: &Arc<Self>,
-        bytes: Bytes,
-        peer: &Connection,
-    ) -> Result<Bytes> {
-        let hello = peer.hello();
-        let from_member = hello.role != Role::Client;
-        if !from_member {
-            control::check_client_length(&bytes)?;
-        }
-        let mut kind = control::decode(&bytes)?;
-        // Free the buffer, because waiting for an event can take long.
-        drop(bytes);
-        if let Kind::FetchEvents(control::EventsRequest { wait_ms, .. })
-        | Kind::AwaitTask(control::AwaitTask { wait_ms, .. }) = &mut kind
-            && peer.answering() > WAITING_MAX
-        {
-            *wait_ms = 0;
-        }
-        // A former member gets answers to these, because they tell it that it is no longer a member.
-        if !matches!(
-            kind,
-            Kind::Join(_) | Kind::FetchTopology(_) | Kind::Status(_)
-        ) {
-            self.handshakes.check_former(hello)?;
-        }
-        let reply = match kind {
-            Kind::Prepare(_) | Kind::Accept(_) | Kind::GossipDelta(_) if !from_member => {
-                Err(Error::new(
-                    ErrorKind::Unauthorized,
-                    "only members may send this message",
-                ))
-            }
-            // Founders are not members yet. They agree on a decree that is named after their seed list.
-            Kind::Prepare(_) | Kind::Accept(_) => self.paxos.answer(kind).await,
-            Kind::Learn(learn) => self.agreement.answer_learn(learn, from_member).await,
-            Kind::FetchTopology(fetch) => self.topology.answer_fetch(&fetch),
-            Kind::VerifyTopology(fetch) => self.topology.answer_verify(&fetch).await,
-            Kind::Join(join) => self.answer_join(join, peer).await,
-            Kind::Gossip(gossip) => self.gossip.answer(gossip, hello),
-            Kind::GossipDelta(delta) => self.gossip.answer_delta(delta),
-            Kind::AskMoves(ask) => self.moves.answer(ask).await,
-            Kind::Persist(_) => self.answer_persist(from_member).await,
-            Kind::PollArchive(_)
-            | Kind::FetchChanges(_)
-            | Kind::ArchiveNews(_)
-            | Kind::AskWatermark(_)
-            | Kind::PowerFailures(_)
-            | Kind::HurryArchive(_) => {
-                let sender = self.handshakes.speaker(hello);
-                self.handshakes.check_sender(from_member, sender)?;
-                self.answer_archive(kind, sender.unwrap_or_default()).await
-            }
-            Kind::Status(status) => self.answer_status(status).await,
-            Kind::Inspect(_) | Kind::FetchMemory(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
-                let reply = tokio::select! {
-                    biased;
-                    // First, because each of a thousand waiting questions would otherwise still read its value.
-                    () = peer.closed() => Err(closed()),
-                    reply = self.answer_inquiry(kind) => reply,
-                };
-                // The token may have been limited during the wait.
-                reply.map(|reply| {
-                    if peer.sees_some_buckets() {
-                        without_buckets(reply)
-                    } else {
-                        reply
-                    }
-                })
-            }
-            Kind::StartTask(_) | Kind::AwaitTask(_) | Kind::CancelTask(_) => {
-                self.administration.answer(kind, peer.who()).await
-            }
-            _ => Err(Error::invalid("a reply where a request was expected")),
-        };
-        Ok(control::encode(reply.unwrap_or_else(Kind::Error)))
+/// Answers one control message. An error travels inside a message, which preserves its kind.
+pub(super) async fn answer_control(
+    core: &Arc<NodeCore>,
+    bytes: Bytes,
+    peer: &Connection,
+) -> Result<Bytes> {
+    let hello = peer.hello();
+    let from_member = hello.role != Role::Client;
+    if !from_member {
+        control::check_client_length(&bytes)?;
     }
-
-    async fn answer_status(&self, status: control::AskStatus) -> Result<Kind> {
-        let readiness = if status.once {
-            Readiness::Once
-        } else {
-            Readiness::Now
-        };
-        let checked = if status.ready {
-            self.health.check_started(readiness).await
-        } else {
-            Ok(())
-        };
-        let unready = match checked {
-            Ok(()) => String::new(),
-            Err(error) if is_permanent(&error) => return Err(error),
-            Err(error) => error.message().to_owned(),
-        };
-        Ok(Kind::StatusReply(self.status_reply(unready)))
+    let mut kind = control::decode(&bytes)?;
+    // Free the buffer, because waiting for an event can take long.
+    drop(bytes);
+    if let Kind::FetchEvents(control::EventsRequest { wait_ms, .. })
+    | Kind::AwaitTask(control::AwaitTask { wait_ms, .. }) = &mut kind
+        && peer.answering() > WAITING_MAX
+    {
+        *wait_ms = 0;
     }
+    // A former member gets answers to these, because they tell it that it is no longer a member.
+    if !matches!(
+        kind,
+        Kind::Join(_) | Kind::FetchTopology(_) | Kind::Status(_)
+    ) {
+        core.handshakes.check_former(hello)?;
+    }
+    let reply = match kind {
+        Kind::Prepare(_) | Kind::Accept(_) | Kind::GossipDelta(_) if !from_member => {
+            Err(Error::new(
+                ErrorKind::Unauthorized,
+                "only members may send this message",
+            ))
+        }
+        // Founders are not members yet. They agree on a decree that is named after their seed list.
+        Kind::Prepare(_) | Kind::Accept(_) => core.paxos.answer(kind).await,
+        Kind::Learn(learn) => core.agreement.answer_learn(learn, from_member).await,
+        Kind::FetchTopology(fetch) => core.topology.answer_fetch(&fetch),
+        Kind::VerifyTopology(fetch) => core.topology.answer_verify(&fetch).await,
+        Kind::Join(join) => answer_join(core, join, peer).await,
+        Kind::Gossip(gossip) => core.gossip.answer(gossip, hello),
+        Kind::GossipDelta(delta) => core.gossip.answer_delta(delta),
+        Kind::AskMoves(ask) => core.moves.answer(ask).await,
+        Kind::Persist(_) => answer_persist(core, from_member).await,
+        Kind::PollArchive(_)
+        | Kind::FetchChanges(_)
+        | Kind::ArchiveNews(_)
+        | Kind::AskWatermark(_)
+        | Kind::PowerFailures(_)
+        | Kind::HurryArchive(_) => {
+            let sender = core.handshakes.speaker(hello);
+            core.handshakes.check_sender(from_member, sender)?;
+            archive::answer_archive(core, kind, sender.unwrap_or_default()).await
+        }
+        Kind::Status(status) => answer_status(core, status).await,
+        Kind::Inspect(_) | Kind::FetchMemory(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
+            let reply = tokio::select! {
+                biased;
+                // First, because each of a thousand waiting questions would otherwise still read its value.
+                () = peer.closed() => Err(closed()),
+                reply = answer_inquiry(core, kind) => reply,
+            };
+            // The token may have been limited during the wait.
+            reply.map(|reply| {
+                if peer.sees_some_buckets() {
+                    without_buckets(reply)
+                } else {
+                    reply
+                }
+            })
+        }
+        Kind::StartTask(_) | Kind::AwaitTask(_) | Kind::CancelTask(_) => {
+            core.administration.answer(kind, peer.who()).await
+        }
+        _ => Err(Error::invalid("a reply where a request was expected")),
+    };
+    Ok(control::encode(reply.unwrap_or_else(Kind::Error)))
+}
 
-    async fn answer_join(self: &Arc<Self>, join: control::Join, peer: &Connection) -> Result<Kind> {
-        let member = join.member;
-        let id = member.id.clone();
-        if join.address.len() > ADDRESS_BYTES_MAX {
-            return Err(Error::invalid(format!(
-                "an address of {} bytes",
-                join.address.len()
-            )));
+async fn answer_status(core: &NodeCore, status: control::AskStatus) -> Result<Kind> {
+    let readiness = if status.once {
+        Readiness::Once
+    } else {
+        Readiness::Now
+    };
+    let checked = if status.ready {
+        core.health.check_started(readiness).await
+    } else {
+        Ok(())
+    };
+    let unready = match checked {
+        Ok(()) => String::new(),
+        Err(error) if is_permanent(&error) => return Err(error),
+        Err(error) => error.message().to_owned(),
+    };
+    Ok(Kind::StatusReply(status_reply(core, unready)))
+}
+
+async fn answer_join(core: &Arc<NodeCore>, join: control::Join, peer: &Connection) -> Result<Kind> {
+    let member = join.member;
+    let id = member.id.clone();
+    if join.address.len() > ADDRESS_BYTES_MAX {
+        return Err(Error::invalid(format!(
+            "an address of {} bytes",
+            join.address.len()
+        )));
+    }
+    if join.replace.len() > NODE_ID_BYTES_MAX {
+        return Err(Error::invalid(format!(
+            "a lost node's id of {} bytes",
+            join.replace.len()
+        )));
+    }
+    if core.topology.standing.is_closing() || core.topology.standing.has_left() {
+        // If all members close, the new one would be left without a majority.
+        return Err(Error::new(
+            ErrorKind::QuorumUnavailable,
+            "this member is closing",
+        ));
+    }
+    if let Err(error) = core.archive_status.check_directories() {
+        // New members would copy the old data, and then replace the archive with it.
+        let text = format!(
+            "the cluster takes no new members, because its archive fails: {}",
+            error.message()
+        );
+        return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+    }
+    let deadline = core.env.deadline(core.settings.timeout());
+    if member.ephemeral
+        && core
+            .topology
+            .current()
+            .is_some_and(|now| now.member_with_id(&id).is_none())
+    {
+        if join.under_name {
+            core.joining
+                .check_applicant(&join.address, deadline)
+                .await?;
         }
-        if join.replace.len() > NODE_ID_BYTES_MAX {
-            return Err(Error::invalid(format!(
-                "a lost node's id of {} bytes",
-                join.replace.len()
-            )));
-        }
-        if self.topology.standing.is_closing() || self.topology.standing.has_left() {
-            // If all members close, the new one would be left without a majority.
-            return Err(Error::new(
-                ErrorKind::QuorumUnavailable,
-                "this member is closing",
-            ));
-        }
-        if let Err(error) = self.archive_status.check_directories() {
-            // New members would copy the old data, and then replace the archive with it.
+        core.joining.note_applicant();
+        // It would be removed again and again, and keep other replicas from getting ready.
+        let dialed = core.peers.pool().connection(&join.address, deadline).await;
+        let reason = |error: Error| {
             let text = format!(
-                "the cluster takes no new members, because its archive fails: {}",
+                "members cannot reach this node: {}. Check its advertise setting and the firewall",
                 error.message()
             );
-            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
-        }
-        let deadline = self.env.deadline(self.settings.timeout());
-        if member.ephemeral
-            && self
-                .topology
-                .current()
-                .is_some_and(|now| now.member_with_id(&id).is_none())
-        {
-            if join.under_name {
-                self.joining
-                    .check_applicant(&join.address, deadline)
-                    .await?;
-            }
-            self.joining.note_applicant();
-            // It would be removed again and again, and keep other replicas from getting ready.
-            let dialed = self.peers.pool().connection(&join.address, deadline).await;
-            let reason = |error: Error| {
-                let text = format!(
-                    "members cannot reach this node: {}. Check its advertise setting and the firewall",
-                    error.message()
-                );
-                Error::new(ErrorKind::QuorumUnavailable, text)
-            };
-            // The next connection has the node's number.
-            dialed.map_err(reason)?.close();
-            self.departures.remove_predecessors(&join.address).await?;
-        }
-        self.agreement.release_joiner(&id, deadline).await?;
-        self.topology.expect_joiner(&id, join.address);
-        let (change, action) = if join.replace.is_empty() {
-            (TopologyChange::Join(member), None)
-        } else {
-            let action = format!("replace {} by {id}", join.replace);
-            (TopologyChange::Replace(member, join.replace), Some(action))
+            Error::new(ErrorKind::QuorumUnavailable, text)
         };
-        let decided = self.agreement.propose_new(&change, deadline).await;
-        self.topology.forget_joiner(&id);
-        self.audit.log_change(&peer.who(), action, &decided);
-        let topology = decided?;
-        if topology.member_with_id(&id).is_none() {
-            let text = "a member that joined is not in the topology";
-            return Err(Error::new(ErrorKind::Internal, text));
-        }
-        let missed = self.topology.missed_members(&topology);
-        Ok(Kind::JoinReply(control::JoinReply {
-            lacks_majority: !topology.without(&missed).lost_shards().is_empty(),
-            topology,
-            peers: self.topology.known_peers(),
-        }))
+        // The next connection has the node's number.
+        dialed.map_err(reason)?.close();
+        core.departures.remove_predecessors(&join.address).await?;
     }
-
-    /// Makes all applied writes durable, whatever the durability mode.
-    async fn answer_persist(&self, from_member: bool) -> Result<Kind> {
-        if !from_member {
-            return Err(Error::new(
-                ErrorKind::Unauthorized,
-                "only members may request a sync of the disk",
-            ));
-        }
-        let barrier = self.engine.apply(Batch::new())?;
-        self.engine.synced(barrier).await?;
-        let losses = self.serving()?.eventual.replica.copies().losses();
-        Ok(Kind::PersistReply(control::PersistReply {
-            start: self.identity.start,
-            losses,
-        }))
+    core.agreement.release_joiner(&id, deadline).await?;
+    core.topology.expect_joiner(&id, join.address);
+    let (change, action) = if join.replace.is_empty() {
+        (TopologyChange::Join(member), None)
+    } else {
+        let action = format!("replace {} by {id}", join.replace);
+        (TopologyChange::Replace(member, join.replace), Some(action))
+    };
+    let decided = core.agreement.propose_new(&change, deadline).await;
+    core.topology.forget_joiner(&id);
+    core.audit.log_change(&peer.who(), action, &decided);
+    let topology = decided?;
+    if topology.member_with_id(&id).is_none() {
+        let text = "a member that joined is not in the topology";
+        return Err(Error::new(ErrorKind::Internal, text));
     }
+    let missed = core.topology.missed_members(&topology);
+    Ok(Kind::JoinReply(control::JoinReply {
+        lacks_majority: !topology.without(&missed).lost_shards().is_empty(),
+        topology,
+        peers: core.topology.known_peers(),
+    }))
+}
 
-    fn status_reply(&self, unready: String) -> control::StatusReply {
-        let (operations_done, operations_failed) = self.latencies.all();
-        control::StatusReply {
-            status: self.health.status(),
-            cluster: self.topology.current().map(|topology| topology.cluster),
-            unsettled: u32::try_from(self.health.unsettled()).unwrap_or(u32::MAX),
-            operations_done,
-            operations_failed,
-            unready,
-        }
+/// Makes all applied writes durable, whatever the durability mode.
+async fn answer_persist(core: &NodeCore, from_member: bool) -> Result<Kind> {
+    if !from_member {
+        return Err(Error::new(
+            ErrorKind::Unauthorized,
+            "only members may request a sync of the disk",
+        ));
+    }
+    let barrier = core.engine.apply(Batch::new())?;
+    core.engine.synced(barrier).await?;
+    let losses = core.serving()?.eventual.replica.copies().losses();
+    Ok(Kind::PersistReply(control::PersistReply {
+        start: core.identity.start,
+        losses,
+    }))
+}
+
+fn status_reply(core: &NodeCore, unready: String) -> control::StatusReply {
+    let (operations_done, operations_failed) = core.latencies.all();
+    control::StatusReply {
+        status: core.health.status(),
+        cluster: core.topology.current().map(|topology| topology.cluster),
+        unsettled: u32::try_from(core.health.unsettled()).unwrap_or(u32::MAX),
+        operations_done,
+        operations_failed,
+        unready,
     }
 }

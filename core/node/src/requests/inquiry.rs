@@ -28,317 +28,314 @@ use ringkeep_wire::control::{self, Kind, MemoryUse};
 /// Maximum wait for an event in one request. Readers ask again, so the wait for a reader that has gone ends.
 const EVENTS_WAIT_MAX: Duration = Duration::from_secs(10);
 
-impl NodeCore {
-    /// Asks all replicas of a key what they hold.
-    pub(crate) async fn explain_now(
-        self: &Arc<Self>,
-        request: &ExplainRequest,
-    ) -> Result<Explanation> {
-        let me = self.serving()?.number;
-        let now_ms = self.env.unix_ms();
-        let is_strong = self.topology.is_strong(request.bucket);
-        // The owners' records do not show who leads the key. A read finds out.
-        let read = if is_strong {
-            Some(self.read_strong(request).await?)
-        } else {
-            None
+/// Asks all replicas of a key what they hold.
+pub(crate) async fn explain_now(
+    core: &Arc<NodeCore>,
+    request: &ExplainRequest,
+) -> Result<Explanation> {
+    let me = core.serving()?.number;
+    let now_ms = core.env.unix_ms();
+    let is_strong = core.topology.is_strong(request.bucket);
+    // The owners' records do not show who leads the key. A read finds out.
+    let read = if is_strong {
+        Some(read_strong(core, request).await?)
+    } else {
+        None
+    };
+    // This may read the disk, so it leaves an event loop's thread first.
+    tokio::task::yield_now().await;
+    let topology = core.topology.current().ok_or_else(no_cluster)?;
+    let bucket = topology.buckets.get(&request.bucket);
+    let bucket = bucket.ok_or_else(|| gone(request.bucket))?;
+    let partition = topology.partition_of(request.bucket, &request.key);
+    let owners = topology.owners(partition, bucket);
+    let fallbacks = if is_strong {
+        Nodes::new()
+    } else {
+        topology.replica_set(partition, bucket).fallbacks()
+    };
+    let replies = inspect_replicas(core, request, topology.epoch, &owners, &fallbacks).await;
+    // Each replica that took a write may hold a hint for a node that missed it.
+    let missing_owners: Vec<NodeNumber> = replies
+        .iter()
+        .filter_map(|reply| reply.held.as_ref().ok())
+        .flat_map(|key_state| key_state.missing_owners.iter().copied())
+        .collect();
+    let replica = |reply: ReplicaReply| {
+        let (key_state, error) = match reply.held {
+            Ok(key_state) => (key_state, None),
+            Err(reason) => (KeyState::default(), Some(reason)),
         };
-        // This may read the disk, so it leaves an event loop's thread first.
-        tokio::task::yield_now().await;
-        let topology = self.topology.current().ok_or_else(no_cluster)?;
-        let bucket = topology.buckets.get(&request.bucket);
-        let bucket = bucket.ok_or_else(|| gone(request.bucket))?;
-        let partition = topology.partition_of(request.bucket, &request.key);
-        let owners = topology.owners(partition, bucket);
-        let fallbacks = if is_strong {
-            Nodes::new()
-        } else {
-            topology.replica_set(partition, bucket).fallbacks()
-        };
-        let replies = self
-            .inspect_replicas(request, topology.epoch, &owners, &fallbacks)
-            .await;
-        // Each replica that took a write may hold a hint for a node that missed it.
-        let missing_owners: Vec<NodeNumber> = replies
-            .iter()
-            .filter_map(|reply| reply.held.as_ref().ok())
-            .flat_map(|key_state| key_state.missing_owners.iter().copied())
-            .collect();
-        let replica = |reply: ReplicaReply| {
-            let (key_state, error) = match reply.held {
-                Ok(key_state) => (key_state, None),
-                Err(reason) => (KeyState::default(), Some(reason)),
-            };
-            ReplicaInfo {
-                id: topology
-                    .members
-                    .get(&reply.node)
-                    .map(|member| member.id.clone())
-                    .unwrap_or_default(),
-                number: reply.node.0,
-                role: match &read {
-                    Some((Some(leader), _)) if *leader == reply.node => "leader".to_owned(),
-                    _ => role(reply.owner),
-                },
-                state: self.topology.state_of(reply.node).to_owned(),
-                reachable: error.is_none(),
-                counts: reply.owner && error.is_none() && !key_state.recovering,
-                recovering: key_state.recovering,
-                record: key_state.record.map(|record| held_record(&record, now_ms)),
-                error,
-                hints_pending: missing_owners
-                    .iter()
-                    .filter(|owner| **owner == reply.node)
-                    .count() as u64,
-            }
-        };
-        let reads = match &read {
-            Some((_, answer)) => vec![answer.clone()],
-            None => (1..)
-                .zip(predict_reads(
-                    &topology, partition, bucket, me, &replies, now_ms,
-                ))
-                .map(|(r, answer)| read_answer(r, answer))
-                .collect(),
-        };
-        Ok(Explanation {
-            bucket: bucket.name.clone(),
-            partition: partition.0.into(),
-            epoch: topology.epoch.number,
-            answered_by: self.identity.id.clone(),
-            replicas: replies.into_iter().map(replica).collect(),
-            reads,
-        })
-    }
-
-    /// Asks owners and fallbacks what they hold. Those that do not reply are part of the result.
-    async fn inspect_replicas(
-        &self,
-        request: &ExplainRequest,
-        epoch: Epoch,
-        owners: &[NodeNumber],
-        fallbacks: &[NodeNumber],
-    ) -> Vec<ReplicaReply> {
-        let peer_timeout = Duration::from_millis(self.settings.timeouts.peer_ms);
-        let deadline = request.deadline.min(self.env.deadline(peer_timeout));
-        let nodes = [owners, fallbacks].concat();
-        let me = self.topology.number();
-        let ask = async |node: NodeNumber| {
-            if Some(node) == me {
-                return None;
-            }
-            let inspect = Kind::Inspect(control::Inspect {
-                bucket: request.bucket,
-                key: request.key.clone(),
-                epoch,
-            });
-            Some(ask_member(&self.peers, node, inspect, deadline).await)
-        };
-        let mut asked = Vec::new();
-        for node in &nodes {
-            asked.push(ask(*node));
-        }
-        let answers = join_all(asked).await;
-
-        let mut replies = Vec::new();
-        for (node, answer) in nodes.into_iter().zip(answers) {
-            let held = match answer {
-                Some(Ok(Kind::InspectReply(key_state))) => Ok(key_state),
-                Some(Ok(_)) => Err(control::unexpected_reply("an inspection")),
-                Some(Err(error)) => Err(error),
-                None => self.key_state(request.bucket, &request.key),
-            };
-            replies.push(ReplicaReply {
-                node,
-                owner: owners.contains(&node),
-                held: held.map_err(|error| error.message().to_owned()),
-            });
-        }
-        replies
-    }
-
-    /// Reads this node's replica of a key.
-    fn key_state(&self, bucket: BucketId, key: &Bytes) -> Result<KeyState> {
-        let serving = self.serving()?;
-        if !self.topology.is_strong(bucket) {
-            return serving.eventual.coordinator.inspect(bucket, key);
-        }
-        let partition = self
-            .topology
-            .current()
-            .ok_or_else(no_cluster)?
-            .partition_of(bucket, key);
-        let (found, counts) = serving
-            .strong
-            .replicas
-            .inspect(ShardId { partition, bucket }, key)?;
-        // A strong value is shown as a record with one sibling, without its bytes and without an actor.
-        let sibling = |found: FoundValue| Sibling {
-            dot: Dot {
-                time: found.version,
-                actor: Actor {
-                    node: NodeNumber(0),
-                    copy: CopyNumber(0),
-                },
-            },
-            payload: Payload::Value(Bytes::new()),
-            expires: found.expires,
-        };
-        let record = found.map(|found| Record::first(sibling(found)));
-        Ok(KeyState {
-            record,
-            recovering: !counts,
-            ..KeyState::default()
-        })
-    }
-
-    /// Reads a key of a strong bucket. Returns its leader and the result.
-    async fn read_strong(
-        self: &Arc<Self>,
-        request: &ExplainRequest,
-    ) -> Result<(Option<NodeNumber>, ReadAnswer)> {
-        // Leaves half of the time for inspecting the owners, which follows even if this read fails.
-        let deadline = self.env.deadline(request.deadline.remaining() / 2);
-        let topology = self.topology.current();
-        let owners = topology.as_ref().and_then(|topology| {
-            let settings = topology.buckets.get(&request.bucket)?;
-            let partition = topology.partition_of(request.bucket, &request.key);
-            Some(topology.replica_set(partition, settings).present().len())
-        });
-        let r = u32::try_from(majority(owners.unwrap_or_default())).unwrap_or(u32::MAX);
-        let read = async {
-            let topology = topology.ok_or_else(no_cluster)?;
-            let get = [Command::Exists.call([request.key.clone()])];
-            let get = TransactRequest::on_keys(
-                &topology,
-                request.bucket,
-                get,
-                deadline,
-                TraceId::default(),
-            );
-            self.route(&get).await?.only()
-        };
-        match read.await {
-            Ok(read) => {
-                let outcome = match read.outcome {
-                    Outcome::Done { replies, .. } if replies[..] == [Reply::Integer(1)] => {
-                        ReadOutcome::Value
-                    }
-                    _ => ReadOutcome::Absent,
-                };
-                Ok((Some(read.leader), read_answer(r, outcome)))
-            }
-
-            Err(error) => {
-                let outcome = ReadOutcome::Unavailable(error.message().to_owned());
-                Ok((None, read_answer(r, outcome)))
-            }
-        }
-    }
-
-    /// Answers a client's or member's question about a key or about events.
-    pub(crate) async fn answer_inquiry(self: &Arc<Self>, kind: Kind) -> Result<Kind> {
-        match kind {
-            Kind::Inspect(inspect) => {
-                self.checks.key(&inspect.key)?;
-                self.topology.catch_up(inspect.epoch).await;
-                let key_state = self.key_state(inspect.bucket, &inspect.key)?;
-                Ok(Kind::InspectReply(key_state))
-            }
-            Kind::Explain(explain) => {
-                self.checks.key(&explain.key)?;
-                self.topology.catch_up(explain.epoch).await;
-                let within = Duration::from_millis(explain.timeout_ms.into());
-                let request = ExplainRequest {
-                    bucket: explain.bucket,
-                    key: Bytes::copy_from_slice(&explain.key),
-                    deadline: self.env.deadline(within),
-                };
-                Ok(Kind::ExplainReply(self.explain_now(&request).await?))
-            }
-            Kind::FetchMemory(_) => Ok(Kind::MemoryReply(memory_use(self))),
-            Kind::FetchEvents(fetch) => {
-                let page = self.events_page(&fetch).await?;
-                Ok(Kind::EventsReply(page))
-            }
-            _ => Err(Error::invalid("not an inquiry")),
-        }
-    }
-
-    /// Returns the events after a number. Waits if there are none; a shutdown ends the wait.
-    pub(crate) async fn events_page(&self, request: &EventsRequest) -> Result<EventsPage> {
-        let source = format!("{}/{}", self.identity.id, self.identity.start);
-        let foreign = !request.source.is_empty() && request.source != source;
-        let Some(asked_after) = request.after else {
-            return Ok(self.page_of(source, Vec::new(), self.events.last(), 0));
-        };
-        let after = if foreign {
-            // The numbers of another log mean nothing here, so `since_ms` selects the events.
-            0
-        } else {
-            // A number above the latest event is from another log too, such as this node's before a restart.
-            self.events.last().min(asked_after)
-        };
-        let wait = Duration::from_millis(request.wait_ms.into()).min(EVENTS_WAIT_MAX);
-        let deadline = self.env.deadline(wait);
-        let mut number = after;
-        loop {
-            let page = self
-                .events
-                .after(number, request.max.clamp(1, EVENTS_PAGE_MAX) as usize);
-            let last = page.events.last().map_or(number, |event| event.number);
-            let mut events = page.events;
-            if foreign {
-                events.retain(|event| event.unix_ms >= request.since_ms);
-            }
-            if !events.is_empty() || last == number && deadline.passed() {
-                let missed = if foreign { 0 } else { page.missed };
-                return Ok(self.page_of(source, events, last, missed));
-            }
-            if self.events.has_ended() {
-                return Err(Error::new(
-                    ErrorKind::Closed,
-                    "the store was closed: open it again",
-                ));
-            }
-            if last > number {
-                number = last;
-                continue;
-            }
-            tokio::select! {
-                biased;
-                () = self.env.stopping() => {
-                    return Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"));
-                }
-                _elapsed = deadline.limit(self.events.wait(number)) => {}
-            }
-        }
-    }
-
-    fn page_of(&self, source: String, events: Vec<Event>, last: u64, missed: u64) -> EventsPage {
-        let topology = self.topology.current();
-        let id = |number: NodeNumber| {
-            topology
-                .as_ref()
-                .and_then(|topology| topology.members.get(&number))
+        ReplicaInfo {
+            id: topology
+                .members
+                .get(&reply.node)
                 .map(|member| member.id.clone())
-        };
-        let event = |event: Event| ClusterEvent {
-            number: event.number,
-            time_ms: event.unix_ms,
-            kind: event.kind.name().to_owned(),
-            node: event.node.and_then(id),
-            node_number: event.node.map(|number| number.0),
-            detail: event.detail,
-        };
-        let events = events.into_iter().map(event).collect();
-        EventsPage {
-            events,
-            last,
-            missed,
-            source,
-            time_ms: self.env.unix_ms(),
+                .unwrap_or_default(),
+            number: reply.node.0,
+            role: match &read {
+                Some((Some(leader), _)) if *leader == reply.node => "leader".to_owned(),
+                _ => role(reply.owner),
+            },
+            state: core.topology.state_of(reply.node).to_owned(),
+            reachable: error.is_none(),
+            counts: reply.owner && error.is_none() && !key_state.recovering,
+            recovering: key_state.recovering,
+            record: key_state.record.map(|record| held_record(&record, now_ms)),
+            error,
+            hints_pending: missing_owners
+                .iter()
+                .filter(|owner| **owner == reply.node)
+                .count() as u64,
         }
+    };
+    let reads = match &read {
+        Some((_, answer)) => vec![answer.clone()],
+        None => (1..)
+            .zip(predict_reads(
+                &topology, partition, bucket, me, &replies, now_ms,
+            ))
+            .map(|(r, answer)| read_answer(r, answer))
+            .collect(),
+    };
+    Ok(Explanation {
+        bucket: bucket.name.clone(),
+        partition: partition.0.into(),
+        epoch: topology.epoch.number,
+        answered_by: core.identity.id.clone(),
+        replicas: replies.into_iter().map(replica).collect(),
+        reads,
+    })
+}
+
+/// Asks owners and fallbacks what they hold. Those that do not reply are part of the result.
+async fn inspect_replicas(
+    core: &NodeCore,
+    request: &ExplainRequest,
+    epoch: Epoch,
+    owners: &[NodeNumber],
+    fallbacks: &[NodeNumber],
+) -> Vec<ReplicaReply> {
+    let peer_timeout = Duration::from_millis(core.settings.timeouts.peer_ms);
+    let deadline = request.deadline.min(core.env.deadline(peer_timeout));
+    let nodes = [owners, fallbacks].concat();
+    let me = core.topology.number();
+    let ask = async |node: NodeNumber| {
+        if Some(node) == me {
+            return None;
+        }
+        let inspect = Kind::Inspect(control::Inspect {
+            bucket: request.bucket,
+            key: request.key.clone(),
+            epoch,
+        });
+        Some(ask_member(&core.peers, node, inspect, deadline).await)
+    };
+    let mut asked = Vec::new();
+    for node in &nodes {
+        asked.push(ask(*node));
+    }
+    let answers = join_all(asked).await;
+
+    let mut replies = Vec::new();
+    for (node, answer) in nodes.into_iter().zip(answers) {
+        let held = match answer {
+            Some(Ok(Kind::InspectReply(key_state))) => Ok(key_state),
+            Some(Ok(_)) => Err(control::unexpected_reply("an inspection")),
+            Some(Err(error)) => Err(error),
+            None => key_state(core, request.bucket, &request.key),
+        };
+        replies.push(ReplicaReply {
+            node,
+            owner: owners.contains(&node),
+            held: held.map_err(|error| error.message().to_owned()),
+        });
+    }
+    replies
+}
+
+/// Reads this node's replica of a key.
+fn key_state(core: &NodeCore, bucket: BucketId, key: &Bytes) -> Result<KeyState> {
+    let serving = core.serving()?;
+    if !core.topology.is_strong(bucket) {
+        return serving.eventual.coordinator.inspect(bucket, key);
+    }
+    let partition = core
+        .topology
+        .current()
+        .ok_or_else(no_cluster)?
+        .partition_of(bucket, key);
+    let (found, counts) = serving
+        .strong
+        .replicas
+        .inspect(ShardId { partition, bucket }, key)?;
+    // A strong value is shown as a record with one sibling, without its bytes and without an actor.
+    let sibling = |found: FoundValue| Sibling {
+        dot: Dot {
+            time: found.version,
+            actor: Actor {
+                node: NodeNumber(0),
+                copy: CopyNumber(0),
+            },
+        },
+        payload: Payload::Value(Bytes::new()),
+        expires: found.expires,
+    };
+    let record = found.map(|found| Record::first(sibling(found)));
+    Ok(KeyState {
+        record,
+        recovering: !counts,
+        ..KeyState::default()
+    })
+}
+
+/// Reads a key of a strong bucket. Returns its leader and the result.
+async fn read_strong(
+    core: &Arc<NodeCore>,
+    request: &ExplainRequest,
+) -> Result<(Option<NodeNumber>, ReadAnswer)> {
+    // Leaves half of the time for inspecting the owners, which follows even if this read fails.
+    let deadline = core.env.deadline(request.deadline.remaining() / 2);
+    let topology = core.topology.current();
+    let owners = topology.as_ref().and_then(|topology| {
+        let settings = topology.buckets.get(&request.bucket)?;
+        let partition = topology.partition_of(request.bucket, &request.key);
+        Some(topology.replica_set(partition, settings).present().len())
+    });
+    let r = u32::try_from(majority(owners.unwrap_or_default())).unwrap_or(u32::MAX);
+    let read = async {
+        let topology = topology.ok_or_else(no_cluster)?;
+        let get = [Command::Exists.call([request.key.clone()])];
+        let get =
+            TransactRequest::on_keys(&topology, request.bucket, get, deadline, TraceId::default());
+        core.route(&get).await?.only()
+    };
+    match read.await {
+        Ok(read) => {
+            let outcome = match read.outcome {
+                Outcome::Done { replies, .. } if replies[..] == [Reply::Integer(1)] => {
+                    ReadOutcome::Value
+                }
+                _ => ReadOutcome::Absent,
+            };
+            Ok((Some(read.leader), read_answer(r, outcome)))
+        }
+
+        Err(error) => {
+            let outcome = ReadOutcome::Unavailable(error.message().to_owned());
+            Ok((None, read_answer(r, outcome)))
+        }
+    }
+}
+
+/// Answers a client's or member's question about a key or about events.
+pub(crate) async fn answer_inquiry(core: &Arc<NodeCore>, kind: Kind) -> Result<Kind> {
+    match kind {
+        Kind::Inspect(inspect) => {
+            core.checks.key(&inspect.key)?;
+            core.topology.catch_up(inspect.epoch).await;
+            let key_state = key_state(core, inspect.bucket, &inspect.key)?;
+            Ok(Kind::InspectReply(key_state))
+        }
+        Kind::Explain(explain) => {
+            core.checks.key(&explain.key)?;
+            core.topology.catch_up(explain.epoch).await;
+            let within = Duration::from_millis(explain.timeout_ms.into());
+            let request = ExplainRequest {
+                bucket: explain.bucket,
+                key: Bytes::copy_from_slice(&explain.key),
+                deadline: core.env.deadline(within),
+            };
+            Ok(Kind::ExplainReply(explain_now(core, &request).await?))
+        }
+        Kind::FetchMemory(_) => Ok(Kind::MemoryReply(memory_use(core))),
+        Kind::FetchEvents(fetch) => {
+            let page = events_page(core, &fetch).await?;
+            Ok(Kind::EventsReply(page))
+        }
+        _ => Err(Error::invalid("not an inquiry")),
+    }
+}
+
+/// Returns the events after a number. Waits if there are none; a shutdown ends the wait.
+pub(crate) async fn events_page(core: &NodeCore, request: &EventsRequest) -> Result<EventsPage> {
+    let source = format!("{}/{}", core.identity.id, core.identity.start);
+    let foreign = !request.source.is_empty() && request.source != source;
+    let Some(asked_after) = request.after else {
+        return Ok(page_of(core, source, Vec::new(), core.events.last(), 0));
+    };
+    let after = if foreign {
+        // The numbers of another log mean nothing here, so `since_ms` selects the events.
+        0
+    } else {
+        // A number above the latest event is from another log too, such as this node's before a restart.
+        core.events.last().min(asked_after)
+    };
+    let wait = Duration::from_millis(request.wait_ms.into()).min(EVENTS_WAIT_MAX);
+    let deadline = core.env.deadline(wait);
+    let mut number = after;
+    loop {
+        let page = core
+            .events
+            .after(number, request.max.clamp(1, EVENTS_PAGE_MAX) as usize);
+        let last = page.events.last().map_or(number, |event| event.number);
+        let mut events = page.events;
+        if foreign {
+            events.retain(|event| event.unix_ms >= request.since_ms);
+        }
+        if !events.is_empty() || last == number && deadline.passed() {
+            let missed = if foreign { 0 } else { page.missed };
+            return Ok(page_of(core, source, events, last, missed));
+        }
+        if core.events.has_ended() {
+            return Err(Error::new(
+                ErrorKind::Closed,
+                "the store was closed: open it again",
+            ));
+        }
+        if last > number {
+            number = last;
+            continue;
+        }
+        tokio::select! {
+            biased;
+            () = core.env.stopping() => {
+                return Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"));
+            }
+            _elapsed = deadline.limit(core.events.wait(number)) => {}
+        }
+    }
+}
+
+fn page_of(
+    core: &NodeCore,
+    source: String,
+    events: Vec<Event>,
+    last: u64,
+    missed: u64,
+) -> EventsPage {
+    let topology = core.topology.current();
+    let id = |number: NodeNumber| {
+        topology
+            .as_ref()
+            .and_then(|topology| topology.members.get(&number))
+            .map(|member| member.id.clone())
+    };
+    let event = |event: Event| ClusterEvent {
+        number: event.number,
+        time_ms: event.unix_ms,
+        kind: event.kind.name().to_owned(),
+        node: event.node.and_then(id),
+        node_number: event.node.map(|number| number.0),
+        detail: event.detail,
+    };
+    let events = events.into_iter().map(event).collect();
+    EventsPage {
+        events,
+        last,
+        missed,
+        source,
+        time_ms: core.env.unix_ms(),
     }
 }
 

@@ -17,4 +17,10 @@ mod scans;
 mod service;
 mod strong;
 
+pub(crate) use coordinating::{read_anywhere, scan_here, write_anywhere, write_elsewhere};
+pub(crate) use feeds::feed_anywhere;
+pub(crate) use inquiry::{events_page, explain_now};
 pub(crate) use service::Service;
+pub(crate) use strong::{
+    may_wait_for_disk, note_latency, owner, read_here, transact_unshared, unshared,
+};

@@ -22,110 +22,114 @@ use ringkeep_wire::listing::{Listed, Listing, share};
 use ringkeep_wire::strong::Transaction;
 use ringkeep_wire::{Request, Response};
 
-impl NodeCore {
-    /// Lists a page of a strong bucket. Every member lists the shards that it leads, and this node
-    /// merges the lists.
-    pub(crate) async fn scan_strong(self: &Arc<Self>, request: &ScanRequest) -> Result<Listed> {
-        if request.caller == Caller::EventLoop {
-            // A scan reads the disk, which must not block an event loop's thread.
-            tokio::task::yield_now().await;
-        }
-        if !self.topology.sealed() {
-            // Owners can only tell that a shard is unused once they change by moves alone.
-            Box::pin(
-                self.agreement
-                    .propose(&TopologyChange::Seal, request.deadline),
-            )
-            .await?;
-        }
-        loop {
-            let topology = self.topology.current().ok_or_else(no_cluster)?;
-            topology.check_range_loaded(request.bucket, &request.prefix)?;
-            let lists = self.ask_lists(request, &topology).await?;
-            let missing = unlisted(&lists, request, &topology);
-            if missing.is_empty() {
-                return Ok(merged(lists, request.items_max as usize));
-            }
-            // Run an empty transaction on each missing shard, which elects a leader.
-            let empty = missing
-                .into_iter()
-                .map(|partition| Transaction::new(partition, []))
-                .collect();
-            let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
-            let TransactResults(results) = self.route(&lead).await?;
-            let mut unreached = None;
-            for result in results {
-                let leader = result?.leader;
-                if !self.peers.reaches(leader) {
-                    unreached = Some(leader);
-                }
-            }
-            if let Some(leader) = unreached {
-                self.await_link(leader, request.deadline).await?;
-            }
-            if request.deadline.passed() {
-                return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
-            }
-        }
+/// Lists a page of a strong bucket. Every member lists the shards that it leads, and this node
+/// merges the lists.
+pub(crate) async fn scan_strong(core: &Arc<NodeCore>, request: &ScanRequest) -> Result<Listed> {
+    if request.caller == Caller::EventLoop {
+        // A scan reads the disk, which must not block an event loop's thread.
+        tokio::task::yield_now().await;
     }
-
-    /// Pauses a scan whose leader only other members reach. The link gets half of the scan's time to recover.
-    async fn await_link(&self, leader: NodeNumber, deadline: Deadline) -> Result<()> {
-        const PAUSE: Duration = Duration::from_millis(100);
-        if deadline.remaining() < deadline.age() {
-            let text = format!(
-                "this node cannot reach n{leader}, which leads keys of the scan: scan through another member, and \
-                check the network between the two"
-            );
-            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
-        }
-        self.env.sleep(PAUSE.min(deadline.remaining() / 2)).await;
-        Ok(())
+    if !core.topology.sealed() {
+        // Owners can only tell that a shard is unused once they change by moves alone.
+        Box::pin(
+            core.agreement
+                .propose(&TopologyChange::Seal, request.deadline),
+        )
+        .await?;
     }
-
-    /// Asks the members that may have keys of the scan for their lists. Members that do not answer are left out.
-    async fn ask_lists(&self, request: &ScanRequest, topology: &Topology) -> Result<Vec<Listed>> {
-        let Serving { strong, number, .. } = self.serving()?;
-        let members = listers(request, topology, strong, *number);
-        let leaders = topology
-            .partitions_with(request.bucket, &request.prefix)
-            .take(members.len())
-            .count();
-        let listing = Listing {
-            epoch: topology.epoch,
-            trace: request.trace,
-            bucket: request.bucket,
-            after: request.after.clone(),
-            inclusive: request.inclusive,
-            end: request.end.clone(),
-            prefix: request.prefix.clone(),
-            // Each member leads about the same number of shards.
-            items_max: share(request.items_max, leaders),
-            bytes_max: request.list_bytes(&self.settings, leaders),
-        };
-        let limit = self
-            .env
-            .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-        let limit = request.deadline.min(limit);
-        // A member that hangs would delay each page. If it still leads a shard, the caller finds that out.
-        let others: Vec<_> = members
+    loop {
+        let topology = core.topology.current().ok_or_else(no_cluster)?;
+        topology
+            .loads()
+            .check_range_loaded(request.bucket, &request.prefix)?;
+        let lists = ask_lists(core, request, &topology).await?;
+        let missing = unlisted(&lists, request, &topology);
+        if missing.is_empty() {
+            return Ok(merged(lists, request.items_max as usize));
+        }
+        // Run an empty transaction on each missing shard, which elects a leader.
+        let empty = missing
             .into_iter()
-            .filter(|node| node != number && self.peers.reaches(*node))
+            .map(|partition| Transaction::new(partition, []))
             .collect();
-
-        let ask = |node| self.peers.call(node, Request::List(listing.clone()), limit);
-        let asked = join_all(others.into_iter().map(ask));
-        let (replies, own) = join(asked, strong.leader.list(&listing, limit)).await;
-        let own = own.map_or_else(Response::Failed, Response::Listed);
-        let mut lists = Vec::new();
-        for response in replies.into_iter().flatten().chain([own]) {
-            if let Response::Listed(listed) = response {
-                lists.push(listed);
+        let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
+        let TransactResults(results) = core.route(&lead).await?;
+        let mut unreached = None;
+        for result in results {
+            let leader = result?.leader;
+            if !core.peers.reaches(leader) {
+                unreached = Some(leader);
             }
         }
-        // The caller finds new leaders for the shards of members that did not answer, or asks them again.
-        Ok(lists)
+        if let Some(leader) = unreached {
+            await_link(core, leader, request.deadline).await?;
+        }
+        if request.deadline.passed() {
+            return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
+        }
     }
+}
+
+/// Pauses a scan whose leader only other members reach. The link gets half of the scan's time to recover.
+async fn await_link(core: &NodeCore, leader: NodeNumber, deadline: Deadline) -> Result<()> {
+    const PAUSE: Duration = Duration::from_millis(100);
+    if deadline.remaining() < deadline.age() {
+        let text = format!(
+            "this node cannot reach n{leader}, which leads keys of the scan: scan through another member, and \
+            check the network between the two"
+        );
+        return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+    }
+    core.env.sleep(PAUSE.min(deadline.remaining() / 2)).await;
+    Ok(())
+}
+
+/// Asks the members that may have keys of the scan for their lists. Members that do not answer are left out.
+async fn ask_lists(
+    core: &NodeCore,
+    request: &ScanRequest,
+    topology: &Topology,
+) -> Result<Vec<Listed>> {
+    let Serving { strong, number, .. } = core.serving()?;
+    let members = listers(request, topology, strong, *number);
+    let leaders = topology
+        .partitions_with(request.bucket, &request.prefix)
+        .take(members.len())
+        .count();
+    let listing = Listing {
+        epoch: topology.epoch,
+        trace: request.trace,
+        bucket: request.bucket,
+        after: request.after.clone(),
+        inclusive: request.inclusive,
+        end: request.end.clone(),
+        prefix: request.prefix.clone(),
+        // Each member leads about the same number of shards.
+        items_max: share(request.items_max, leaders),
+        bytes_max: request.list_bytes(&core.settings, leaders),
+    };
+    let limit = core
+        .env
+        .deadline(Duration::from_millis(core.settings.timeouts.peer_ms));
+    let limit = request.deadline.min(limit);
+    // A member that hangs would delay each page. If it still leads a shard, the caller finds that out.
+    let others: Vec<_> = members
+        .into_iter()
+        .filter(|node| node != number && core.peers.reaches(*node))
+        .collect();
+
+    let ask = |node| core.peers.call(node, Request::List(listing.clone()), limit);
+    let asked = join_all(others.into_iter().map(ask));
+    let (replies, own) = join(asked, strong.leader.list(&listing, limit)).await;
+    let own = own.map_or_else(Response::Failed, Response::Listed);
+    let mut lists = Vec::new();
+    for response in replies.into_iter().flatten().chain([own]) {
+        if let Response::Listed(listed) = response {
+            lists.push(listed);
+        }
+    }
+    // The caller finds new leaders for the shards of members that did not answer, or asks them again.
+    Ok(lists)
 }
 
 /// The members to ask for their lists. A scan of one partition needs only its owners, or this node if it leads.

@@ -3,6 +3,10 @@
 
 use std::sync::{Arc, Weak};
 
+use super::control::answer_control;
+use super::coordinating::{coordinate_read, coordinate_scan, take_write};
+use super::feeds::answer_feed;
+use super::strong::{answer_batch, answer_strong, confirm, follow};
 use ringkeep_base::ids::Epoch;
 use ringkeep_wire::Handled;
 use ringkeep_wire::strong::Transact;
@@ -45,7 +49,7 @@ impl Handler for Service {
         };
         let span = span_of(&mut request, peer);
         match request {
-            Request::Write { .. } => return Handled::Later(core.take_write(request, peer, span)),
+            Request::Write { .. } => return Handled::Later(take_write(core, request, peer, span)),
             Request::Transact(Transact { epoch, .. }) | Request::Replicate { epoch, .. }
                 if core.topology.is_behind(epoch) =>
             {
@@ -159,10 +163,9 @@ impl NodeCore {
     /// Runs one of the frequent requests of strong buckets. Most end without a future.
     fn step(self: &Arc<Self>, request: Request, peer: &Connection) -> Handled {
         let handled = match request {
-            Request::Confirm(terms) => self
-                .confirm(&terms, peer.hello())
+            Request::Confirm(terms) => confirm(self, &terms, peer.hello())
                 .map(|follows| Handled::Now(Response::Confirmed(follows))),
-            Request::Replicate { updates, .. } => self.follow(&updates, peer.hello()),
+            Request::Replicate { updates, .. } => follow(self, &updates, peer.hello()),
             Request::Transact(mut batch) => {
                 let from_member = peer.hello().role != Role::Client;
                 if !from_member {
@@ -171,7 +174,7 @@ impl NodeCore {
                         transaction.sender = None;
                     }
                 }
-                self.answer_batch(batch, from_member)
+                answer_batch(self, batch, from_member)
             }
             _ => unreachable!("`handle` passes other requests to `answer`"),
         };
@@ -211,7 +214,7 @@ impl NodeCore {
         }
         // Rare or large branches are boxed, because every request's future is as large as its largest branch.
         match request {
-            Request::Control(bytes) => Box::pin(self.answer_control(bytes, peer))
+            Request::Control(bytes) => Box::pin(answer_control(self, bytes, peer))
                 .await
                 .map(Response::Control),
             Request::Apply {
@@ -268,9 +271,9 @@ impl NodeCore {
                 .await
             }
             strong @ (Request::Ballot(_) | Request::Lease(_) | Request::List(_)) => {
-                Box::pin(self.answer_strong(strong, peer)).await
+                Box::pin(answer_strong(self, strong, peer)).await
             }
-            Request::Feed(request) => Box::pin(self.answer_feed(request, peer))
+            Request::Feed(request) => Box::pin(answer_feed(self, request, peer))
                 .await
                 .map(Response::Fed),
             Request::Write { .. }
@@ -288,7 +291,8 @@ impl NodeCore {
                 reply_bytes_max,
             } => {
                 let _guard = self.gate.enter()?;
-                Box::pin(self.coordinate_read(
+                Box::pin(coordinate_read(
+                    self,
                     route,
                     key,
                     need,
@@ -300,7 +304,7 @@ impl NodeCore {
             }
             Request::Scan(scan) => {
                 let _guard = self.gate.enter()?;
-                Box::pin(self.coordinate_scan(scan)).await
+                Box::pin(coordinate_scan(self, scan)).await
             }
         }
     }

@@ -221,10 +221,10 @@ impl Agreement {
     /// member, so it has nothing to hand over.
     pub(crate) async fn release_joiner(&self, id: &str, deadline: Deadline) -> Result<()> {
         let leaves = |topology: &Topology| {
-            topology.departure(id) == Some(Departure::Leaving)
+            topology.membership().departure(id) == Some(Departure::Leaving)
                 && topology
                     .member_with_id(id)
-                    .is_some_and(|member| !topology.lists(member.number))
+                    .is_some_and(|member| !topology.move_plan().lists(member.number))
         };
         if self
             .topology
@@ -281,7 +281,11 @@ impl Agreement {
 
     /// Rejects a leave that would cost partitions their majority of reachable owners.
     async fn check_leave(&self, next: &Topology) -> Result<()> {
-        if !next.sealed || next.keeps_quorums(&|node| self.peers.is_healthy(node)) {
+        if !next.sealed
+            || next
+                .move_plan()
+                .keeps_quorums(&|node| self.peers.is_healthy(node))
+        {
             return Ok(());
         }
         // A member that failed recently may only have been slow, so ask again.
@@ -297,10 +301,11 @@ impl Agreement {
             .reach(next.members.keys().copied(), epoch, deadline)
             .await;
         let is_there = |node| reached.contains_key(&node);
-        if next.keeps_quorums(&is_there) {
+        if next.move_plan().keeps_quorums(&is_there) {
             return Ok(());
         }
         let away = next
+            .membership()
             .staying_members()
             .into_iter()
             .filter(|member| !is_there(member.number));

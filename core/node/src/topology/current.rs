@@ -115,7 +115,7 @@ impl NodeTopology {
             .map(|bytes| decode_topology(&bytes).map_err(damaged))
             .transpose()?;
         if let Some(topology) = &stored {
-            topology.check_capabilities(capabilities)?;
+            topology.compatibility().check_capabilities(capabilities)?;
         }
         Ok(stored)
     }
@@ -177,7 +177,10 @@ impl NodeTopology {
                 return Ok(());
             }
         }
-        if let Err(error) = topology.check_capabilities(self.capabilities) {
+        if let Err(error) = topology
+            .compatibility()
+            .check_capabilities(self.capabilities)
+        {
             return Err(self.outgrown.get_or_init(|| error).clone());
         }
         let mut batch = Batch::new();
@@ -220,8 +223,11 @@ impl NodeTopology {
                 .filter(|unstored| self.is_behind(unstored.epoch)),
         );
         // By the previous topology, because members that are gone in this epoch still have to hear of it.
-        self.peers
-            .retain(|node| before.as_ref().is_none_or(|before| !before.is_former(node)));
+        self.peers.retain(|node| {
+            before
+                .as_ref()
+                .is_none_or(|before| !before.membership().is_former(node))
+        });
         self.publish_change(before.as_deref());
         self.standing.life.wake();
         Ok(())
@@ -695,8 +701,11 @@ impl TopologySource for NodeTopology {
             let mut last_error = None;
             let mut addresses = self.peers.addresses();
             let known = self.current();
-            addresses
-                .retain(|(node, _)| known.as_ref().is_none_or(|known| !known.is_former(*node)));
+            addresses.retain(|(node, _)| {
+                known
+                    .as_ref()
+                    .is_none_or(|known| !known.membership().is_former(*node))
+            });
             addresses.sort_by_key(|(node, _)| self.peers.is_down(*node));
             for (_, address) in addresses {
                 if least > Epoch::default()

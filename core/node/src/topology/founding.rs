@@ -62,7 +62,7 @@ pub(crate) fn member(env: &Env, settings: &Settings, id: &str) -> Result<Member>
         durable: settings.path.is_some(),
         capabilities: crate::features::capabilities(env),
         ephemeral: is_ephemeral(settings),
-        on_probation: false,
+        is_learner: false,
         machine: if settings.ephemeral && !env.boot().is_empty() {
             xxh3_64(env.boot().as_bytes())
         } else {

@@ -244,7 +244,7 @@ impl Gossip {
     fn has_member(&self, node: NodeNumber) -> bool {
         self.topology
             .current()
-            .is_some_and(|topology| !topology.is_gone(node))
+            .is_some_and(|topology| !topology.membership().is_gone(node))
     }
 
     async fn ask_stranger(&self, address: &str) {
@@ -385,10 +385,10 @@ impl Gossip {
             }
         })?;
         self.handshakes.note_twin(hello);
-        // A newcomer has connected without a number, so no handshake tells it of its removal.
+        // A joining node has connected without a number, so no handshake tells it of its removal.
         if let Some(topology) = self.topology.current()
             && hello.number.is_none()
-            && topology.is_former(syn.own.number)
+            && topology.membership().is_former(syn.own.number)
         {
             let text = format!("n{} has left the cluster or was removed", syn.own.number);
             return Err(Error::new(ErrorKind::Locked, text).with_detail(Detail::FormerMember));

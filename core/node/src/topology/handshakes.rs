@@ -164,8 +164,11 @@ impl Handshakes {
             let member = known.now.entry(node).or_default();
             address.as_ref().clone_into(&mut member.address);
         }
-        let is_former =
-            |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.is_former(*node));
+        let is_former = |node: &NodeNumber| {
+            topology
+                .as_ref()
+                .is_some_and(|now| now.membership().is_former(*node))
+        };
         known.now.retain(|node, _| !is_former(node));
         let former = known.stored.keys().copied().filter(is_former).collect();
         let mut changed = Vec::new();
@@ -225,7 +228,7 @@ impl Handshakes {
         if self
             .topology
             .current()
-            .is_some_and(|topology| topology.is_former(number))
+            .is_some_and(|topology| topology.membership().is_former(number))
         {
             // A member that has just left often learns of it in this way.
             self.rejections.count_quietly(metric);
@@ -281,8 +284,8 @@ impl Handshakes {
             return Ok(());
         }
         let is_former = self.topology.current().is_some_and(|topology| {
-            topology.has_departed(&theirs.id)
-                || topology.departure(&theirs.id) == Some(Departure::Removed)
+            topology.membership().has_departed(&theirs.id)
+                || topology.membership().departure(&theirs.id) == Some(Departure::Removed)
         });
         if !is_former {
             return Ok(());
@@ -372,7 +375,7 @@ impl Handshakes {
         let Some(topology) = self.topology.current() else {
             return Ok(());
         };
-        if topology.is_removed(number) || topology.is_former(number) {
+        if topology.is_removed(number) || topology.membership().is_former(number) {
             let reason = format!("n{number} has left the cluster or was removed; {REMOVED_REMEDY}");
             return Err(Rejection {
                 metric: "hello_departed",

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::founding::{founders, member};
+use super::paxos::FORMER_MEMBER;
 use super::seeds::{self, Lookup};
 use super::{Agreement, NodeTopology, Paxos};
 use crate::life::{Incarnation, SharedLife};
@@ -28,9 +29,6 @@ use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Request, Response, Role};
 
-/// The reason why an applicant without an archive keeps others from creating a cluster.
-pub(super) const FORMER_MEMBER: &str = "it was a member before, so it creates no cluster. If its cluster is gone, stop \
-    it until empty nodes have created a new one: it then sets its writes aside, and joins";
 /// Pause between attempts, times a random number from 1 to 3.
 const PAUSE: Duration = Duration::from_millis(60);
 /// A founder that is not the first address finishes a founding in one of this many attempts.
@@ -374,7 +372,7 @@ impl Joining {
         let has_refusals = self.refusing.lock().values().any(|since| since.passed());
         if self.settings.ephemeral && has_refusals && self.life.look(Life::wait).is_none() {
             return founded.map_err(|missing| {
-                format!("{missing}. If the other replicas do not use Ringkeep yet, deploy once with RINGKEEP_WAIT=false")
+                format!("{missing}. If the other replicas do not use Ringkeep yet, deploy once with RINGKEEP_WAIT_FOR_READY=false")
             });
         }
         founded

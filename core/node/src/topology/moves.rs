@@ -125,7 +125,9 @@ impl Moves {
             }
             // Each voter waits one `STALL_TIMEOUT` for every healthy voter before it, so the first does not wait.
             let stalled_for = self.env.now().saturating_duration_since(seen_at);
-            if !topology.is_moving() || turn.is_none_or(|turn| stalled_for < STALL_TIMEOUT * turn) {
+            if !topology.move_plan().is_moving()
+                || turn.is_none_or(|turn| stalled_for < STALL_TIMEOUT * turn)
+            {
                 self.pause(&topology, IDLE_POLL_INTERVAL).await;
                 continue;
             }
@@ -136,8 +138,8 @@ impl Moves {
             advance
                 .abandon
                 .extend(awaited.overdue_partitions(planner.held_up(), self.env.now()));
-            let is_due = topology.is_whole(&advance) && !planner.is_paced();
-            let interval = if topology.has_handover() {
+            let is_due = topology.move_plan().is_whole(&advance) && !planner.is_paced();
+            let interval = if topology.membership().has_handover() {
                 HANDOVER_STEP_INTERVAL
             } else {
                 STEP_INTERVAL_MIN
@@ -150,7 +152,7 @@ impl Moves {
                 let is_held = topology
                     .moves
                     .keys()
-                    .any(|partition| topology.awaits_probation(*partition));
+                    .any(|partition| topology.learners().delay_move(*partition));
                 self.pause(
                     &topology,
                     if turn == Some(0) && !is_held {
@@ -230,7 +232,7 @@ impl Moves {
             if !self
                 .topology
                 .number()
-                .is_some_and(|number| topology.lists(number))
+                .is_some_and(|number| topology.move_plan().lists(number))
             {
                 let next = Epoch {
                     number: topology.epoch.number + 1,
@@ -270,6 +272,7 @@ impl Moves {
         let is_asked =
             |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
         let asked: Vec<NodeNumber> = topology
+            .move_plan()
             .members_in_moves()
             .into_iter()
             .filter(is_asked)

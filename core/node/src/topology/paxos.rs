@@ -10,7 +10,6 @@ use tokio::sync::mpsc;
 
 use super::NodeTopology;
 use super::founding::member;
-use super::joining::FORMER_MEMBER;
 use crate::life::Incarnation;
 use crate::lifecycle::NodeContext;
 use ringkeep_base::env::{Deadline, Env};
@@ -28,6 +27,10 @@ use ringkeep_wire::{Request, Response};
 
 const ACCEPTOR: &str = "paxos/acceptor";
 const ROUND: &str = "paxos/round";
+/// The reason why an applicant without an archive keeps others from creating a cluster.
+pub(super) const FORMER_MEMBER: &str = "it was a member before, so it creates no cluster. If its cluster is gone, stop \
+    it until empty nodes have created a new one: it then sets its writes aside, and joins";
+
 /// Ballot rounds that a proposer reserves on disk at once. Most ballots then need no sync of their own.
 const ROUNDS_RESERVED: u64 = 1_000;
 /// How long the founders wait for those beyond a majority, so that the first epoch includes all of them.

@@ -177,7 +177,7 @@ impl NodeTopology {
         let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else {
             return Ok(());
         };
-        if !next.is_gone(me) {
+        if !next.membership().is_gone(me) {
             match (before.departing.get(&me), next.departing.get(&me)) {
                 (None, Some(Departure::Leaving)) => self.standing.begin_leave(),
                 (_, None) if before.epoch.era != next.epoch.era => self.standing.cancel_leave(),
@@ -225,10 +225,10 @@ impl NodeTopology {
         let Some(me) = member.map(|member| member.number).or(self.number()) else {
             return false;
         };
-        if next.epoch.era == before.epoch.era || next.is_gone(me) {
+        if next.epoch.era == before.epoch.era || next.membership().is_gone(me) {
             return false;
         }
-        if before.is_gone(me) || self.standing.has_left() {
+        if before.membership().is_gone(me) || self.standing.has_left() {
             return true;
         }
         // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
@@ -245,7 +245,7 @@ impl NodeTopology {
             bucket.is_some_and(|bucket| bucket.max_bytes.is_none())
         });
         let mut partitions = BTreeSet::from_iter(shards.iter().map(|shard| shard.partition));
-        if let Some(before) = self.current().filter(|before| next.gave_up(before)) {
+        if let Some(before) = self.current().filter(|before| next.eras().gave_up(before)) {
             partitions.extend(before.lost.difference(&next.lost));
             // Such a restore may have been repeated since, so it must not count as one that may be repeated.
             if !before.restoring.is_subset(&next.restoring) {
@@ -303,7 +303,10 @@ impl NodeTopology {
 
     /// Whether this node has taken a topology without itself, which it does only at the end of its handover.
     pub(crate) fn has_left(&self) -> bool {
-        let is_gone = |me| self.current().is_some_and(|topology| topology.is_gone(me));
+        let is_gone = |me| {
+            self.current()
+                .is_some_and(|topology| topology.membership().is_gone(me))
+        };
         self.number().is_some_and(is_gone)
     }
 
@@ -341,7 +344,9 @@ impl NodeTopology {
     /// The members that this node misses, and that a topology has not removed.
     pub(crate) fn missed_members(&self, topology: &Topology) -> BTreeSet<NodeNumber> {
         let missed = self.missed().into_keys();
-        missed.filter(|node| !topology.is_gone(*node)).collect()
+        missed
+            .filter(|node| !topology.membership().is_gone(*node))
+            .collect()
     }
 
     /// The members that this node suspects, cannot reach or has never heard, each with the duration. It counts from the first

@@ -44,10 +44,10 @@ impl UpgradeTimer {
     /// The pending version, if this node is one of those that count.
     fn awaited_version(&self, topology: &Topology) -> Option<u8> {
         let me = self.topology.number()?;
-        if topology.is_loading_any() || !topology.voters.contains(&me) {
+        if topology.loads().is_loading_any() || !topology.voters.contains(&me) {
             return None;
         }
-        topology.pending_version()
+        topology.compatibility().pending_version()
     }
 
     /// Counts until the topology has another time or version, be it from this voter or from another.
@@ -87,9 +87,9 @@ impl UpgradeTimer {
 
 /// Tells what an upgrade still waits for.
 pub(crate) fn upgrade_note(topology: &Topology, settings: &Settings) -> Option<String> {
-    let next = topology.next_version()?;
+    let next = topology.compatibility().next_version()?;
     let version = topology.version;
-    let behind = topology.members_without(next);
+    let behind = topology.compatibility().members_without(next);
     if !behind.is_empty() {
         let names: Vec<String> = behind
             .iter()

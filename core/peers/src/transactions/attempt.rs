@@ -4,7 +4,7 @@ use super::Sending;
 use super::queue::InFlight;
 use super::routing::Target;
 use crate::pool::closed;
-use crate::router::unexpected;
+use crate::request::unexpected;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, PartitionId};
@@ -73,10 +73,10 @@ impl<'a> Sending<'a> {
             changed = changed.max(self.topology.changed_for(transaction.partition, bucket));
         }
         // A load has large values and much time. Another attempt would only wait behind this one on a slow link.
-        let is_load = self.topology.is_loading_any()
+        let is_load = self.topology.loads().is_loading_any()
             && senders
                 .iter()
-                .all(|(partition, _)| self.topology.is_loading(request.shard(*partition)));
+                .all(|(partition, _)| self.topology.loads().is_loading(request.shard(*partition)));
         let deadline = if request.is_long_poll() || is_load {
             request.deadline
         } else {

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use crate::topology::Member;
+use crate::member::Member;
 
 use super::POSITIONS_MAX;
 

@@ -10,7 +10,7 @@ use ringkeep_base::env::SystemClock;
 use ringkeep_base::ids::{Time, TraceId};
 use ringkeep_base::settings::Durability;
 use ringkeep_eventual::repair::Exchanged;
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_testing::stranger;
 use ringkeep_wire::{Limits, MemoryNetwork, Request, Response, Route};
@@ -79,7 +79,7 @@ impl Ring {
         let engine =
             Arc::new(MemoryEngine::open(&self.disks[number], Durability::Interval).unwrap());
         let transport = self.network.transport(&format!("10.0.0.{number}"));
-        Node::open_with(NodeParts {
+        internal::open_with(NodeParts {
             settings,
             env,
             engine,
@@ -213,7 +213,7 @@ fn replicas_that_differ_without_hints_become_equal_in_the_background() {
         for node in 0..3 {
             assert_eq!(ring.metric(node, "hints_delivered"), 0);
             assert_eq!(
-                ring.nodes[node].check_trees().unwrap(),
+                internal::check_trees(&ring.nodes[node]).unwrap(),
                 Vec::<String>::new()
             );
         }
@@ -282,7 +282,7 @@ fn comparing_equal_replicas_takes_one_hash_each() {
             put.w(3).await.unwrap();
         }
         ring.settle().await;
-        let exchanged = ring.nodes[1].repair_now().await.unwrap();
+        let exchanged = internal::repair_now(&ring.nodes[1]).await.unwrap();
         let pairs = u64::from(PARTITIONS) * 2;
         assert_eq!((exchanged.equal, exchanged.compared), (pairs, 0));
         assert_eq!((exchanged.pulled, exchanged.pushed), (0, 0));
@@ -310,7 +310,7 @@ fn traffic_grows_with_the_number_of_different_keys() {
         let mut exchange = async |differing: u64| -> Exchanged {
             ring.slip(1, from..from + differing).await;
             from += differing;
-            ring.nodes[0].repair_now().await.unwrap()
+            internal::repair_now(&ring.nodes[0]).await.unwrap()
         };
         let equal = exchange(0).await;
         for differing in [1, 10, 1_000] {
@@ -340,12 +340,12 @@ fn an_empty_copy_is_filled_by_pages_and_an_empty_peer_by_pushes() {
     const KEYS: u64 = 3_000;
     run(0, async |ring| {
         ring.slip(1, 0..KEYS).await;
-        let pulled = ring.nodes[0].repair_now().await.unwrap();
+        let pulled = internal::repair_now(&ring.nodes[0]).await.unwrap();
         assert_eq!(pulled.pulled, KEYS);
         // The third node was empty. Node 0 gave it what it had by then, partition by partition.
-        let pushed = ring.nodes[1].repair_now().await.unwrap();
+        let pushed = internal::repair_now(&ring.nodes[1]).await.unwrap();
         assert_eq!(pulled.pushed + pushed.pushed, KEYS);
-        let again = ring.nodes[2].repair_now().await.unwrap();
+        let again = internal::repair_now(&ring.nodes[2]).await.unwrap();
         assert_eq!(
             (again.equal, again.pulled + again.pushed),
             (u64::from(PARTITIONS) * 2, 0)
@@ -353,7 +353,7 @@ fn an_empty_copy_is_filled_by_pages_and_an_empty_peer_by_pushes() {
         for node in 0..3 {
             assert!(ring.holds(node, KEYS - 1).await);
             assert_eq!(
-                ring.nodes[node].check_trees().unwrap(),
+                internal::check_trees(&ring.nodes[node]).unwrap(),
                 Vec::<String>::new()
             );
         }
@@ -365,7 +365,7 @@ fn an_empty_copy_is_filled_by_pages_and_an_empty_peer_by_pushes() {
 fn a_node_that_was_killed_compares_by_roots_after_building_its_trees() {
     run(0, async |mut ring| {
         ring.slip(0, 0..500).await;
-        ring.nodes[0].repair_now().await.unwrap();
+        internal::repair_now(&ring.nodes[0]).await.unwrap();
         let before = ring.metric(0, "anti_entropy_compared");
         ring.nodes[2].kill();
         ring.disks[2].kill();

@@ -8,6 +8,7 @@ use crate::TIMEOUT;
 use bytes::Bytes;
 use ringkeep::{Env, Error, ErrorKind, Node, ScanOptions, Store};
 use ringkeep_ring::{BucketChanges, BucketSettings, Level, Replicas, Resolver};
+use ringkeep_store::driver_of;
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 const KEYS: u64 = 200;
@@ -393,7 +394,7 @@ async fn a_retry_in_a_bucket_that_is_gone_may_still_have_been_applied() {
     let mut request =
         ringkeep_peers::TransactRequest::new(shard, calls, deadline, client.env().trace());
     request.retry = Some("name".into());
-    let error = client.driver().transact(request).await.unwrap_err();
+    let error = driver_of(&client).transact(request).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NoSuchBucket);
     assert!(
         error.maybe_applied() && error.request() == Some("name"),

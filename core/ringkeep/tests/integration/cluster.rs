@@ -9,8 +9,9 @@ use ringkeep::{
     BucketSettings, Client, Env, ErrorKind, Node, Replicas, Resolver, ScanOptions, Settings,
 };
 use ringkeep_base::env::SystemClock;
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
+use ringkeep_store::driver_of;
 use ringkeep_store::remote::ConnectOptions;
 use ringkeep_testing::Cluster;
 use ringkeep_wire::{Limits, LinkQuality, MemoryNetwork};
@@ -160,7 +161,7 @@ async fn closing_a_node_that_has_not_joined_ends_the_wait_for_it() {
     };
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(settings, env).await.unwrap();
-    let (ready, closed) = tokio::join!(biased; node.driver().ready(), node.close(None));
+    let (ready, closed) = tokio::join!(biased; driver_of(&node).ready(), node.close(None));
     closed.unwrap();
     assert_eq!(ready.unwrap_err().kind(), ErrorKind::Closed);
 }
@@ -178,7 +179,7 @@ async fn founder(number: usize, network: &MemoryNetwork, env: Env) -> Node {
     let engine =
         Arc::new(MemoryEngine::open(&MemoryDisk::faithful(), settings.durability).unwrap());
     let transport = network.transport(&format!("10.0.0.{number}"));
-    let node = Node::open_with(NodeParts {
+    let node = internal::open_with(NodeParts {
         settings,
         env,
         engine,

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeep::{Attached, Client, Env, Kind, Node, Settings};
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
+use ringkeep_store::driver_of;
 use ringkeep_store::remote::ConnectOptions;
 use ringkeep_wire::{Limits, MemoryNetwork};
 
@@ -238,7 +239,7 @@ async fn new_cluster(network: &MemoryNetwork, host: &str, kind: Kind) -> Node {
         objects: None,
         set_aside: None,
     };
-    Node::open_with(parts).await.unwrap()
+    internal::open_with(parts).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -275,7 +276,7 @@ async fn a_node_whose_seeds_lead_to_two_clusters_waits_and_names_both() {
     settings.seeds.push(staging.address().unwrap().to_owned());
     let new = Node::open(settings, env()).await.unwrap();
     let is_named = |node: &Node| {
-        new.driver()
+        driver_of(&new)
             .unready()
             .contains(&node.topology().unwrap().cluster.to_string())
     };

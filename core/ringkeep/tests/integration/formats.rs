@@ -11,6 +11,7 @@ use bytes::Bytes;
 use ringkeep::{Env, Node, Settings};
 use ringkeep_base::env::{SystemClock, WallClock};
 use ringkeep_causality::{Payload, Record, decode};
+use ringkeep_node::internal;
 use ringkeep_ring::{BucketSettings, Consistency, Replicas, Resolver};
 use ringkeep_storage::key::{DATA, HINTS, split_data_key};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine};
@@ -246,7 +247,7 @@ async fn serves(directory: &Path, contents: &Contents) {
         shown > 30 && nothing >= 3,
         "{shown} values, {nothing} keys without one"
     );
-    assert_eq!(node.check_trees().unwrap(), Vec::<String>::new());
+    assert_eq!(internal::check_trees(&node).unwrap(), Vec::<String>::new());
     node.close(None).await.unwrap();
 }
 

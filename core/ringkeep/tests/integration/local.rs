@@ -12,9 +12,10 @@ use bytes::Bytes;
 use ringkeep::{Env, ErrorKind, Node, ReadOptions, ScanOptions, Settings, WriteOptions};
 use ringkeep_base::BucketId;
 use ringkeep_base::env::{SystemClock, WallClock};
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
+use ringkeep_store::driver_of;
 use ringkeep_testing::Logged;
 use ringkeep_wire::{Limits, TcpTransport};
 
@@ -244,7 +245,7 @@ async fn a_full_disk_is_logged_and_published_without_a_port() {
     let settings = crate::eventual();
     let engine = Arc::new(MemoryEngine::open(&disk, settings.durability).unwrap());
     let transport = Arc::new(TcpTransport::new(&env, Limits::of(&settings)));
-    let node = Node::open_with(NodeParts {
+    let node = internal::open_with(NodeParts {
         settings,
         env,
         engine,
@@ -403,7 +404,7 @@ async fn the_futures_of_frequent_operations_are_small() {
         size_of_val(&*bucket.get("k").into_future()),
         size_of_val(&*bucket.put("k", "v").into_future()),
         size_of_val(&*bucket.incr("k", 1).into_future()),
-        size_of_val(&*node.driver().transact(request)),
+        size_of_val(&*driver_of(&node).transact(request)),
     ];
     assert!(sizes.iter().all(|bytes| *bytes <= 1_000), "{sizes:?}");
 }

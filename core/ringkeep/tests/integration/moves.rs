@@ -5,6 +5,7 @@ use crate::TIMEOUT;
 use ringkeep::{AdminOperation, ErrorKind};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::{BucketId, NodeNumber, PartitionId};
+use ringkeep_node::internal;
 use ringkeep_ring::{BucketSettings, Location, Replicas};
 use ringkeep_testing::Logged;
 use world::{
@@ -182,7 +183,7 @@ mod world {
                 .len()
         };
         topology.members.len() == members
-            && !topology.is_moving()
+            && !topology.move_plan().is_moving()
             && topology
                 .partition_ids()
                 .all(|partition| owners(partition) == members.min(3))
@@ -403,7 +404,7 @@ async fn two_operators_at_once_do_no_harm() {
     let joined = cluster.join(settings()).await.unwrap();
     let left = |index: usize| cluster.node(index).unwrap().topology().unwrap();
     until("both left", || {
-        left(0).members.len() == 4 && !left(0).is_moving()
+        left(0).members.len() == 4 && !left(0).move_plan().is_moving()
     })
     .await;
     cluster.kill(3).await.unwrap();
@@ -544,7 +545,7 @@ async fn the_replica_count_can_change_under_load_while_a_node_joins() {
             .nodes()
             .iter()
             .flatten()
-            .all(|node| node.leftover_copies().unwrap() == Some(0))
+            .all(|node| internal::leftover_copies(node).unwrap() == Some(0))
     };
     until("the node has dropped the partitions of others", clean).await;
     cluster.close().await.unwrap();

@@ -83,7 +83,7 @@ async fn two_of_five_nodes_serve_again_after_the_voters_are_rebuilt() {
     .await;
     let members = || cluster.node(0).unwrap().topology().unwrap();
     until("the moves end", || {
-        members().members.len() == 4 && !members().is_moving()
+        members().members.len() == 4 && !members().move_plan().is_moving()
     })
     .await;
     cluster.settle(TIMEOUT).await.unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::{TIMEOUT, until};
 use ringkeep::{Env, Node, Receipt, Result, Settings};
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_testing::{Cluster, ClusterOptions};
 use ringkeep_wire::{Limits, TcpTransport};
@@ -132,7 +132,7 @@ async fn a_few_deletes_do_not_make_a_node_read_all_its_data_again_and_again() {
         objects: None,
         set_aside: None,
     };
-    let node = Node::open_with(parts).await.unwrap();
+    let node = internal::open_with(parts).await.unwrap();
     let bucket = node.default_bucket();
     for number in 0..VALUES {
         let value = vec![7; VALUE_BYTES];

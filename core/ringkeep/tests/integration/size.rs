@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ringkeep::{Bucket, BucketSettings, Node, Replicas, Result, ScanOptions, Settings};
+use ringkeep_node::internal;
 use ringkeep_storage::key::meta_bounds;
 use ringkeep_testing::{Cluster, ClusterOptions};
 
@@ -35,7 +36,7 @@ async fn count(bucket: &Bucket, prefix: &str) -> Result<u64> {
 /// The number of strong shards of which a node stores anything.
 fn shards(node: &Node) -> usize {
     let notes = meta_bounds("strong/");
-    node.engine()
+    internal::engine_of(node)
         .scan(&notes.from, &notes.to, usize::MAX, usize::MAX)
         .unwrap()
         .items

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep::{Bucket, Client, Env, Error, ErrorKind, Node, ReadOptions, ScanOptions, Settings};
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_store::remote::ConnectOptions;
 use ringkeep_wire::{Limits, LinkQuality, MemoryNetwork};
@@ -128,7 +128,7 @@ async fn the_timeout_of_a_client_also_applies_to_its_status() {
         objects: None,
         set_aside: None,
     };
-    let node = Node::open_with(parts).await.unwrap();
+    let node = internal::open_with(parts).await.unwrap();
     let options = ConnectOptions::parse("ringkeep://10.0.0.1:7400?timeout=30s").unwrap();
     let transport = network.transport("10.0.0.2");
     let client = Client::connect_with(options, Settings::default(), env, transport)

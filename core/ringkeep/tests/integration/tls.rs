@@ -12,8 +12,8 @@ use ringkeep::{Client, Env, ErrorKind, Node, Result, Settings};
 use ringkeep_base::env::WallClock;
 use ringkeep_base::settings::TlsSettings;
 use ringkeep_ring::{BucketSettings, Replicas};
-use ringkeep_store::EventsRequest;
 use ringkeep_store::remote::ConnectOptions;
+use ringkeep_store::{EventsRequest, driver_of};
 use ringkeep_testing::stranger;
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Connection, Hello, Limits, Request, Response, TcpTransport, Token, hash};
@@ -579,7 +579,7 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
             request.transactions[0].id,
             request.transactions[0].again,
         ) = (true, id, again);
-        client.store().driver().transact(request).await?.only()
+        driver_of(client.store()).transact(request).await?.only()
     };
     add("shop", 1, false).await.unwrap();
     let refused = add("other", 1, true).await.unwrap_err();

@@ -9,8 +9,9 @@ use futures_util::future::{join, join_all};
 use ringkeep::{Bucket, Env, Error, ErrorKind, Node, QueueStats, ScanOptions, Settings};
 use ringkeep_base::env::WallClock;
 use ringkeep_commands::{Command, pack};
-use ringkeep_node::NodeParts;
+use ringkeep_node::{NodeParts, internal};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
+use ringkeep_store::run_commands;
 use ringkeep_testing::Cluster;
 use ringkeep_wire::{Limits, TcpTransport};
 use tokio::time::{Instant, sleep};
@@ -132,13 +133,13 @@ async fn a_rate_limit_allows_a_burst_and_then_its_rate_and_a_refusal_writes_noth
         ),
         (1, 1)
     );
-    let before = node.engine().stats().applied;
+    let before = internal::engine_of(&node).stats().applied;
     let refused = call(2).await.unwrap();
     assert_eq!(
         (refused.allowed, refused.remaining, refused.retry_after),
         (false, 1, ms(500))
     );
-    assert_eq!(node.engine().stats().applied, before);
+    assert_eq!(internal::engine_of(&node).stats().applied, before);
     assert!(
         db.rate_limit("user", 4, ms(9_000))
             .cost(4)
@@ -304,7 +305,7 @@ async fn a_job_costs_the_same_in_a_long_queue_and_after_many_have_passed() {
     let disk = MemoryDisk::faithful();
     let engine = Arc::new(MemoryEngine::open(&disk, settings.durability).unwrap());
     let transport = Arc::new(TcpTransport::new(&env, Limits::of(&settings)));
-    let node = Node::open_with(NodeParts {
+    let node = internal::open_with(NodeParts {
         settings,
         env,
         engine,
@@ -381,7 +382,8 @@ async fn no_answer_of_a_queue_depends_on_its_cleanup() {
             assert!(ids.insert(db.queue(name).push("job").await.unwrap()));
             // A worker that never renews its lease. For 300 jobs, it is the last attempt.
             let claim = pack([number, 1_000, 1 + number / 300, 0]);
-            db.run(
+            run_commands(
+                &db,
                 [Command::Claim.call([name.into(), claim, pack([0; 3])])].into(),
                 None,
             )

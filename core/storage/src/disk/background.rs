@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::compaction::Compaction;
 use super::pace::RUNS_URGENT;
-use super::scrub::Scrub;
+use super::scrub::{Scrub, TICK};
 use super::shared::{Shared, Status};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::heap::Trimmer;
@@ -20,8 +20,6 @@ const RUNS_SLOW: usize = 8;
 const FLUSH_DELAY: Duration = Duration::from_millis(10);
 /// Level-0 runs at which flushes stop. Tables with 256 runs could not be opened.
 const RUNS_MAX: usize = 64;
-/// How often the scrub reads on, and the deletes in the memtable are weighed.
-pub(super) const TICK: Duration = Duration::from_secs(5);
 /// Entries after which a step checks whether it should end early.
 const CHECKED_ENTRIES: u32 = 256;
 /// How often the size of the process is looked at.

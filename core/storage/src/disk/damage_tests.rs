@@ -11,7 +11,7 @@ use tempfile::TempDir;
 #[cfg(target_os = "linux")]
 use super::salvage::{is_whole, mend_closed};
 #[cfg(target_os = "linux")]
-use super::sstable::table_error;
+use super::table_errors::table_error;
 use super::tests::{compact_all, files, key, open, put, settings, value, wait};
 use super::{DiskEngine, DiskSettings};
 use crate::engine::{Batch, Engine, Lost, Older};

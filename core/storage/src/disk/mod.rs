@@ -45,6 +45,7 @@ mod sstable;
 mod stack;
 mod syncing;
 pub(crate) mod table;
+mod table_errors;
 mod tables;
 mod tampering;
 #[cfg(test)]

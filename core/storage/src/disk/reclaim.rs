@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 
 use super::chunks;
 use super::shared::Shared;
-use super::sstable::{Hashed, table_error};
+use super::sstable::Hashed;
+use super::table_errors::table_error;
 use super::view::{View, table_for};
 use ringkeep_base::error::Result;
 

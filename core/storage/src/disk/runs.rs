@@ -5,8 +5,8 @@ use bytes::Bytes;
 use lsm_tree::InternalValue;
 
 use super::chunks;
-use super::sstable::table_error;
 use super::table::Entry;
+use super::table_errors::table_error;
 use ringkeep_base::buffer;
 use ringkeep_base::error::Result;
 

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::background::TICK;
 use super::sstable::Sstable;
 use super::tables::Tables;
 use crate::unreadable::is_unreadable;
+
+/// How often the scrub reads on, and the deletes in the memtable are weighed.
+pub(super) const TICK: Duration = Duration::from_secs(5);
 
 /// The longest time for a pass over all tables.
 const PASS_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use super::table_errors::table_error;
 use bytes::Bytes;
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::standard_bloom;
@@ -18,7 +19,6 @@ use super::directory::sync_directory;
 use super::list::Listed;
 use super::runs::Item;
 use super::table::Entry;
-use crate::unreadable::is_unreadable;
 use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 
@@ -387,23 +387,6 @@ impl Drop for RunWriter<'_> {
             // If the removal fails, the next start deletes the file.
             let _stays = fs::remove_file(path);
         }
-    }
-}
-
-/// Converts an `lsm-tree` error of a read.
-pub(super) fn table_error(error: lsm_tree::Error) -> Error {
-    match error {
-        lsm_tree::Error::Io(error) => match error.kind() {
-            // Damaged lengths or offsets cause these errors.
-            IoErrorKind::UnexpectedEof | IoErrorKind::InvalidInput | IoErrorKind::InvalidData => {
-                Error::corrupt(format!("a table is damaged: {error}")).with_source(error)
-            }
-            kind if kind == IoErrorKind::NotFound || is_unreadable(&error) => {
-                Error::corrupt(format!("a table cannot be read: {error}")).with_source(error)
-            }
-            _ => Error::io("tables", error),
-        },
-        error => Error::corrupt(format!("a table is damaged: {error}")).with_source(error),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::entry::{Entry, Value};
 use crate::export::ttl_of;
 use crate::many::CONCURRENCY;
 use crate::options::expiry;
-use crate::{Bucket, Store, TimeLimit, WriteOptions};
+use crate::{Bucket, Store, TimeLimit, WriteOptions, batches};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_commands::collections::Pages;
@@ -25,32 +25,28 @@ const TRANSACTIONS_MAX: usize = 8;
 /// The pages of a deleted collection that one command frees. A power of four.
 const FREED_PAGES_MAX: u64 = 64;
 
-impl Store {
-    /// Writes strong records of an archive with these buckets to the buckets of the same names. It can be repeated.
-    /// Only for the crates of Ringkeep.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn load_archived(
-        &self,
-        buckets: &[BucketSettings],
-        items: Vec<ringkeep_archive::Item>,
-    ) -> BoxFuture<'static, Result<()>> {
-        let store = self.clone();
-        let buckets = buckets.to_vec();
-        Box::pin(async move {
-            let items = decode(
-                &buckets,
-                items,
-                store.env().unix_ms(),
-                record_bytes_max(&store),
-            )?;
-            for (settings, items) in by_bucket(&buckets, &items)? {
-                let bucket = &store.bucket(&settings.name);
-                load_strong(&store, bucket, items).await?;
-            }
-            Ok(())
-        })
-    }
+/// Writes strong records of an archive with these buckets to the buckets of the same names. It can be repeated.
+#[must_use]
+pub fn load_archived(
+    store: &Store,
+    buckets: &[BucketSettings],
+    items: Vec<ringkeep_archive::Item>,
+) -> BoxFuture<'static, Result<()>> {
+    let store = store.clone();
+    let buckets = buckets.to_vec();
+    Box::pin(async move {
+        let items = decode(
+            &buckets,
+            items,
+            store.env().unix_ms(),
+            record_bytes_max(&store),
+        )?;
+        for (settings, items) in by_bucket(&buckets, &items)? {
+            let bucket = &store.bucket(&settings.name);
+            load_strong(&store, bucket, items).await?;
+        }
+        Ok(())
+    })
 }
 
 pub(super) fn by_bucket<'a>(
@@ -135,7 +131,7 @@ pub(super) async fn run_each(store: &Store, bucket: &Bucket, calls: &[Call]) -> 
         caller: Caller::Thread,
         stale: false,
     };
-    let results = bucket.run_each(&resolved, &calls.into(), many).await;
+    let results = batches::run_each(bucket, &resolved, &calls.into(), many).await;
     results
         .into_iter()
         .map(|result| result.map(|(reply, _)| reply))

@@ -11,6 +11,8 @@ mod save;
 mod source;
 mod wait;
 
+pub use load::load_archived;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,7 @@ use super::handle::Store;
 use super::options::ReadOptions;
 use super::scan::{Scan, ScanItem};
 use super::task::{Progress, Task, closed};
+use crate::handle::driver_of;
 use ringkeep_archive::{Archive, open_directory, open_objects};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, Result};
@@ -33,11 +36,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The memory of a reader or a writer of an archive.
 const ARCHIVE_BYTES: u64 = 32 << 20;
 
-/// Opens the archive at a URL or in a directory. Sends no request. Only for the crates of Ringkeep.
+/// Opens the archive at a URL or in a directory. Sends no request.
 ///
 /// # Errors
 /// `InvalidArgument` for an invalid URL or path.
-#[doc(hidden)]
 pub fn open_archive(place: &str, secret: Option<&Secret>, env: &Env) -> Result<Arc<Archive>> {
     let objects = match as_directory(place) {
         None => {
@@ -91,7 +93,7 @@ impl Store {
         options.secret = options.secret.or_else(|| self.secret_of_archive());
         options.source = options
             .source
-            .or_else(|| self.driver().settings().archive.clone());
+            .or_else(|| driver_of(self).settings().archive.clone());
         let archive = match &options.source {
             Some(source) => open_archive(source, options.secret.as_ref(), self.env()),
             None => Err(Error::invalid(
@@ -104,7 +106,7 @@ impl Store {
     }
 
     fn secret_of_archive(&self) -> Option<Secret> {
-        self.driver().settings().secret_of_archive().cloned()
+        driver_of(self).settings().secret_of_archive().cloned()
     }
 
     fn start_here<F: Future<Output = Result<()>> + Send + 'static>(
@@ -193,12 +195,11 @@ fn deadline(store: &Store) -> Deadline {
 /// Fetches the newest topology, and the time of the members in Unix milliseconds. A client's clock may be wrong.
 async fn topology_and_time(store: &Store) -> Result<(Arc<Topology>, u64)> {
     retry(store, || async {
-        store.driver().refresh(deadline(store)).await?;
+        driver_of(store).refresh(deadline(store)).await?;
         let topology = store.topology().ok_or_else(no_cluster)?;
         Ok((
             topology,
-            store
-                .driver()
+            driver_of(store)
                 .events(EventsRequest::default())
                 .await?
                 .time_ms,

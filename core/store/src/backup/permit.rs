@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{deadline, retry};
+use crate::handle::driver_of;
 use crate::unarchived::Timeline;
 use crate::{AdminOperation, Store};
 use ringkeep_base::env::Deadline;
@@ -96,7 +97,9 @@ impl Permit {
     }
 
     async fn newest_topology(&self) -> Result<Arc<Topology>> {
-        self.store.driver().refresh(deadline(&self.store)).await?;
+        driver_of(&self.store)
+            .refresh(deadline(&self.store))
+            .await?;
         self.store.topology().ok_or_else(no_cluster)
     }
 

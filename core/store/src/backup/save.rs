@@ -12,6 +12,7 @@ use super::{
     topology_and_time,
 };
 use crate::entry::Value;
+use crate::handle::driver_of;
 use crate::many::CONCURRENCY;
 use crate::task::{Progress, closed};
 use crate::unarchived::Timeline;
@@ -89,7 +90,7 @@ pub(super) async fn save(
         version,
         created_ms: taken_ms,
         origin: topology.origin,
-        name: store.driver().settings().cluster_name.clone(),
+        name: driver_of(&store).settings().cluster_name.clone(),
         generation: topology.generation,
         time: Time::from_unix_ms(taken_ms).max(topology.version_floor),
         partitions: topology.partitions,
@@ -147,7 +148,7 @@ fn shards_of(topology: &Topology, bucket: &BucketSettings) -> Vec<ShardId> {
 /// Runs commands at the leader of a shard.
 async fn transact(store: &Store, shard: ShardId, calls: &[Call]) -> Result<Outcome> {
     let send = || {
-        store.driver().transact(TransactRequest::new(
+        driver_of(store).transact(TransactRequest::new(
             shard,
             calls,
             deadline(store),

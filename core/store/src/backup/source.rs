@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::Store;
 use crate::entry::Value;
+use crate::handle::driver_of;
 use ringkeep_archive::{Archive, Content, Point, Reader};
 use ringkeep_base::dates::{rfc3339, rfc3339_ms};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -143,7 +144,7 @@ impl Reading<'_> {
 }
 
 pub(super) fn record_bytes_max(store: &Store) -> usize {
-    store.driver().settings().tuning.record_bytes as usize
+    driver_of(store).settings().tuning.record_bytes as usize
 }
 
 pub(super) fn no_bucket() -> Error {

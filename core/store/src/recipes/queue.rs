@@ -15,7 +15,7 @@ use futures_util::future::try_join_all;
 use crate::bucket::Bucket;
 use crate::options::{ScanOptions, WriteOptions, milliseconds, request_options};
 use crate::recipes::lock::{Guard, Subject, check_ttl};
-use crate::strong::{no_reply, numbers};
+use crate::strong::{command_on_key, no_reply, numbers};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::inner;
@@ -124,7 +124,7 @@ impl Bucket {
             bucket.store.locks.drop_prefetched(call.key());
             let mut deleted = 0;
             loop {
-                match bucket.command(call.clone(), &options).await {
+                match command_on_key(&bucket, call.clone(), &options).await {
                     Ok(Reply::Integer(0)) => return Ok(deleted),
                     Ok(Reply::Integer(count)) => deleted += count.unsigned_abs(),
                     Ok(_) => return Err(no_reply()),
@@ -301,7 +301,7 @@ impl Queue {
         };
         let deadline = self.bucket.deadline(None)?;
         loop {
-            let reply = self.bucket.command(call.clone(), &options).await?;
+            let reply = command_on_key(&self.bucket, call.clone(), &options).await?;
             // With null, the leader has ended some claims of dead workers, and there are more.
             if reply != Reply::Null {
                 return Ok(reply);
@@ -416,8 +416,7 @@ impl IntoFuture for Push {
             options,
         } = self;
         Box::pin(async move {
-            let pushed = bucket
-                .command(push(name, value, delay, traceparent), &options)
+            let pushed = command_on_key(&bucket, push(name, value, delay, traceparent), &options)
                 .await
                 .and_then(|id| numbers(&id));
             pushed

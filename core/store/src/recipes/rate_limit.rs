@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::bucket::Bucket;
 use crate::options::{WriteOptions, milliseconds, request_options};
-use crate::strong::numbers;
+use crate::strong::{command_on_key, numbers};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
 use ringkeep_commands::{Command, pack};
@@ -69,7 +69,7 @@ impl CheckRate {
         let call =
             Command::RateLimit.call([self.key.clone(), pack([self.limit, period_ms, self.cost])]);
         let [allowed, remaining, retry_ms] =
-            numbers(&self.bucket.command(call, &self.options).await?)?;
+            numbers(&command_on_key(&self.bucket, call, &self.options).await?)?;
         Ok(RateLimit {
             allowed: allowed == 1,
             remaining,

@@ -228,8 +228,7 @@ impl Waiter {
     }
 }
 
-/// The places of a blocking Redis command, one for each of its keys. Only for the crates of Ringkeep.
-#[doc(hidden)]
+/// The places of a blocking Redis command, one for each of its keys.
 #[derive(Debug)]
 pub struct Places(Vec<Waiter>);
 

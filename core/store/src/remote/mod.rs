@@ -78,8 +78,7 @@ impl Client {
     }
 
     /// Like `connect_by`, for options that have worked before. During an outage it returns soon, and leaves the
-    /// waiting to the operations. Only for the bindings, after a fork.
-    #[doc(hidden)]
+    /// waiting to the operations. Use it after a fork.
     pub async fn reconnect(options: ConnectOptions, env: Env) -> Result<Self> {
         let (settings, transport) = Self::tcp(&options, &env)?;
         let client = Self::over(options, settings, env.clone(), transport, None)?;

@@ -495,7 +495,8 @@ impl FetchedTopology {
             self.peers.locate(number, &address);
         }
         if let Some(topology) = self.current() {
-            self.peers.retain(|node| !topology.is_former(node));
+            self.peers
+                .retain(|node| !topology.membership().is_former(node));
         }
         Ok(())
     }

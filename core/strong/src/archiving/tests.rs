@@ -12,11 +12,11 @@ use crate::cache::Evictor;
 use crate::record::Record;
 use crate::tests::{alone, alone_in, run, shard};
 use crate::transact::Shards;
-use crate::unarchived::ListMemory;
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
 use ringkeep_base::settings::Durability;
 use ringkeep_base::watched::Watched;
 use ringkeep_commands::{Call, Command, Expiry, Outcome};
+use ringkeep_engines::KeyBudget;
 use ringkeep_ring::shard::{ReplicaState, Term};
 use ringkeep_storage::MemoryDisk;
 use ringkeep_wire::snapshot::{SnapshotPage, snapshot_call};
@@ -163,8 +163,8 @@ impl History {
     }
 
     /// Gives the follower's list a memory of its own.
-    fn limit_list(&self, bytes: usize) -> Arc<ListMemory> {
-        let memory = ListMemory::new(bytes);
+    fn limit_list(&self, bytes: usize) -> Arc<KeyBudget> {
+        let memory = KeyBudget::new(bytes);
         let replica = self.strong.replicas.shard(shard(1)).unwrap();
         let unarchived = &mut replica.state.lock().backlog.unarchived;
         unarchived.set_memory(None);

@@ -249,7 +249,7 @@ impl Evictor {
                 bucket: bucket.id,
             };
             // A shard that is being restored counts as empty. The passes go on, because writers wait for them.
-            if topology.is_loading(id) {
+            if topology.loads().is_loading(id) {
                 continue;
             }
             let Some((generation, leads)) = replicas.peek(id)? else {

@@ -7,7 +7,7 @@ use super::State;
 use crate::backlog;
 use crate::deltas;
 use crate::keys::{self, HardState};
-use crate::replicate::bytes_of;
+use crate::message_size::bytes_of;
 use ringkeep_base::error::Result;
 use ringkeep_base::planted;
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId};

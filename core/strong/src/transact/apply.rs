@@ -158,7 +158,7 @@ impl Leader {
             keys::scan(shard.id, generation, from, to, limit, engine)
         };
         let topology = run.topology;
-        let is_loading = topology.is_loading(shard.id);
+        let is_loading = topology.loads().is_loading(shard.id);
         // A request that arrives late would replace what the application has written since.
         let is_late = |call: &Call| match call.command {
             Command::Restore | Command::Discard => !is_loading,

@@ -283,7 +283,9 @@ impl Leader {
                     .get(&request.bucket)
                     .ok_or_else(|| gone(request.bucket))?;
                 if !is_load(&transaction.calls) {
-                    topology.check_loaded(transaction.partition, bucket.id)?;
+                    topology
+                        .loads()
+                        .check_loaded(transaction.partition, bucket.id)?;
                 }
                 let mut progress = Progress::new(&request, &self.limits, Shards::Owned);
                 let started = {
@@ -342,7 +344,9 @@ impl Leader {
         let calls = calls.into();
         if !calls.is_empty() {
             // The sweep would free the pages of a collection whose head is not loaded yet.
-            current(self.deps.source.as_ref())?.check_loaded(shard.partition, shard.bucket)?;
+            current(self.deps.source.as_ref())?
+                .loads()
+                .check_loaded(shard.partition, shard.bucket)?;
         }
         let transactions: Transactions = smallvec![Transaction::new(shard.partition, calls)];
         self.lead_and_transact(

@@ -15,7 +15,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::task::coop::has_budget_remaining;
 
 use super::Connection;
-use super::charging::{Admitted, writes};
+use super::charging::{Admitted, LARGE_BYTES, writes};
 use crate::Handled;
 use crate::check_record;
 use crate::frame::Kind;
@@ -27,9 +27,6 @@ use ringkeep_base::buffer;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::quota::Quota;
-
-/// From this size on, the values of a response carry their own charge until they are sent.
-pub(super) const LARGE_BYTES: usize = 16 << 10;
 
 /// The requests that wait on the task of their connection.
 pub(super) type Answers = FuturesUnordered<Answer>;

@@ -4,7 +4,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use super::Connection;
-use super::answering::LARGE_BYTES;
 use crate::frame::{Frame, Kind};
 use crate::handler::Handler;
 use crate::hello::Role;
@@ -17,6 +16,9 @@ use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::quota::{Charge, Expected, Quota, Room};
 use ringkeep_commands::Call;
+
+/// From this size on, the values of a response carry their own charge until they are sent.
+pub(super) const LARGE_BYTES: usize = 16 << 10;
 
 /// How long a client's request waits for room. The client may need an answer before it reads from its other
 /// connections, whose replies take the room.

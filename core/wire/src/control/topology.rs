@@ -68,7 +68,7 @@ extensible! {
 }
 
 extensible! {
-    Member { number, id, location, capacity, durable, capabilities, ephemeral, on_probation, machine, skipped }
+    Member { number, id, location, capacity, durable, capabilities, ephemeral, is_learner, machine, skipped }
     check Member::validate
 }
 
@@ -203,6 +203,7 @@ mod tests {
         );
         topology.voters.truncate(1);
         topology = topology
+            .eras()
             .with_era(NodeNumber(3), &[NodeNumber(3)].into())
             .unwrap();
         let first = *topology.moves.keys().next().unwrap();

@@ -45,7 +45,7 @@ fn member(number: u32, id: &str, location: &str) -> Member {
             redis: true,
         },
         ephemeral: false,
-        on_probation: false,
+        is_learner: false,
         machine: 0,
         skipped: Epoch::default(),
     }
@@ -56,7 +56,7 @@ fn joiner() -> Member {
     joiner.capabilities.redis = false;
     Member {
         ephemeral: true,
-        on_probation: true,
+        is_learner: true,
         machine: 0x0102_0304_0506_0708,
         skipped: EARLIER,
         ..joiner

@@ -117,7 +117,14 @@ async fn the_redis_port_refuses_commands_until_every_member_runs_them() {
 
     second.close(None).await.unwrap();
     let _rebuilt = member(&path, Some(&first), WITH_REDIS).await.unwrap();
-    let all_run_redis = async || first.topology().unwrap().check_members_run_redis().is_ok();
+    let all_run_redis = async || {
+        first
+            .topology()
+            .unwrap()
+            .compatibility()
+            .check_members_run_redis()
+            .is_ok()
+    };
     until(&first, all_run_redis).await;
     talk.ask("RPUSH list a\r\n", ":1\r\n").await;
     // The port tries to register only from time to time, and the command must not overtake that.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ringkeep::{Env, Node, Settings};
 use ringkeep_gateway::{Gateway, GatewaySettings};
+use ringkeep_node::internal;
 use ringkeep_testing::{Cluster, ClusterOptions};
 use ringkeep_wire::{Token, hash};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -519,7 +520,7 @@ async fn replies_that_have_left_take_no_room_however_many_are_under_way() {
         talk.send("GET").await;
         talk.send(" k\r\n").await;
         talk.hear(&reply).await;
-        assert!(node.pool().held() < 8 << 20);
+        assert!(internal::memory_pool(&node).held() < 8 << 20);
     }
     talk.hear(&reply.repeat(100)).await;
 }

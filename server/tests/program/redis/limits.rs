@@ -8,6 +8,8 @@ use ringkeep_base::env::poll_once;
 use ringkeep_base::quota::Charge;
 use ringkeep_commands::{Call, Expiry};
 use ringkeep_gateway::{Gateway, GatewaySettings};
+use ringkeep_node::internal;
+use ringkeep_store::run_together;
 use ringkeep_testing::{Cluster, ClusterOptions};
 use ringkeep_wire::{Token, hash};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -40,7 +42,7 @@ pub(super) async fn crowded() -> (Node, Gateway, Charge) {
         ..sharded()
     };
     let gateway = Gateway::open(&node, settings).await.unwrap();
-    let mut unread = node.pool().of_member().results();
+    let mut unread = internal::memory_pool(&node).of_member().results();
     unread.force(usize::try_from(Settings::default().memory().ports).unwrap() / 16 * 15);
     (node, gateway, unread)
 }
@@ -139,7 +141,7 @@ async fn a_client_with_too_many_unread_replies_is_disconnected() {
     // More than the sockets buffer.
     slow.ask(&"GET k\r\n".repeat(12), "$8000000").await;
     until(&node, "its memory is free", || {
-        node.pool().held() == unread.bytes()
+        internal::memory_pool(&node).held() == unread.bytes()
     })
     .await;
 }
@@ -196,7 +198,10 @@ async fn open_transactions_stay_within_the_pool() {
     let mut writer = log_in(&gateway, "writer").await;
     writer.ask("SET k v\r\n", "+OK\r\n").await;
     drop(open);
-    until(&node, "the pool is empty", || node.pool().held() == 0).await;
+    until(&node, "the pool is empty", || {
+        internal::memory_pool(&node).held() == 0
+    })
+    .await;
     writer.ask(&set, "+OK\r\n").await;
 }
 
@@ -244,7 +249,10 @@ async fn leave_during_a_long_read(further_input: &str) {
     }
     // The unread reply makes the kernel reset the connection.
     drop(talk);
-    until(&node, "the quota is empty", || node.pool().held() == 0).await;
+    until(&node, "the quota is empty", || {
+        internal::memory_pool(&node).held() == 0
+    })
+    .await;
     assert!(operations(&node) - before < KEYS as u64 / 2);
 }
 
@@ -414,7 +422,7 @@ async fn the_neighbours_of_invalid_commands_share_their_transaction() {
     let node = small().await;
     let keys = ["", "{t}a", &"{t}".repeat(30_000), "{t}b"].map(str::to_owned);
     let calls = keys.map(|key| Call::put(key, "v", Expiry::Never));
-    let results = node.default_bucket().run_together(&calls[..].into()).await;
+    let results = run_together(&node.default_bucket(), &calls[..].into()).await;
     let [
         Some(Err(_)),
         Some(Ok((_, first))),
@@ -501,7 +509,7 @@ async fn no_command_of_a_batch_begins_after_an_outage() {
     bucket.limit_replies(u32::MAX);
     cluster.partition(&[vec![0]]).unwrap();
     let calls = vec![Call::put("key", "old", Expiry::Never); 300];
-    let mut results = bucket.run_together(&calls.into()).await;
+    let mut results = run_together(&bucket, &calls.into()).await;
     let last = results.pop().unwrap().unwrap().unwrap_err();
     assert!(
         last.message().contains("not sent") && !last.maybe_applied(),

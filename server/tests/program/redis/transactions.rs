@@ -1,7 +1,7 @@
 //! Tests atomic commands and transactions, which need a strong bucket.
 
 use futures_util::future::join_all;
-use ringkeep_node::Operation;
+use ringkeep_node::{Operation, internal};
 
 use super::gateway::{Talk, gateway, served};
 use super::three;
@@ -249,7 +249,7 @@ async fn unread_replies_of_writes_stay_within_the_quota() {
             node.env().sleep(std::time::Duration::from_millis(10)).await;
         }
         for _ in 0..100 {
-            let held = node.pool().held() as u64;
+            let held = internal::memory_pool(&node).held() as u64;
             assert!(
                 held < quota / 4 * 5,
                 "{held} bytes are held for a quota of {quota}"

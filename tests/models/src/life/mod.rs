@@ -1,4 +1,4 @@
-//! Runs the shipped `Life`, `Roster` and `Topology::loss` under every sequence of a few faults, with pauses of several
+//! Runs the shipped `Life`, `Roster` and `Outage` under every sequence of a few faults, with pauses of several
 //! lengths between them, and both orders of the nodes. After each sequence the faults heal, and the cluster must serve.
 //!
 //! It has three ephemeral members, each with all data. Consensus, gossip and uploads are single steps. Members with kept

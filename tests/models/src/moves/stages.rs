@@ -197,7 +197,9 @@ impl World {
         let held = asked.held_enough();
         let enough = |from: usize| match self.play.flaw {
             Flaw::CopiesFromOne => from & usize::from(set_of(&present)) != 0,
-            _ => topology.is_met(&present, &|node| nodes_of(from).contains(&node)),
+            _ => topology
+                .quorums()
+                .is_met(&present, &|node| nodes_of(from).contains(&node)),
         };
         Stage {
             topology: topology.clone(),

@@ -9,7 +9,7 @@ use futures_util::future::{join, join3};
 use ringkeep::{Bucket, Result, ScanOptions};
 use ringkeep_commands::{Call, Inner, Reply};
 use ringkeep_redis::{Attempt, Blocked};
-use ringkeep_store::Places;
+use ringkeep_store::{Places, run_commands};
 
 use super::Run;
 
@@ -80,7 +80,9 @@ fn call(line: &str, attempt: Option<&Attempt>) -> Call {
 }
 
 async fn run(bucket: &Bucket, call: Call) -> Result<Reply> {
-    Ok(bucket.run([call].into(), None).await?.swap_remove(0))
+    Ok(run_commands(bucket, [call].into(), None)
+        .await?
+        .swap_remove(0))
 }
 
 fn strings(reply: &Reply) -> Vec<Bytes> {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use ringkeep::{Node, Secret, Settings, Store};
 use ringkeep_archive::{Archive, Head, MemoryObjects};
 use ringkeep_ring::Topology;
+use ringkeep_store::driver_of;
 
 use super::{Deployment, EVENTUAL, NAME};
 use crate::cluster::address;
@@ -113,7 +114,7 @@ impl Deployment {
     /// A store of the oldest member that has written nothing, so that no earlier recovery fails its `wait_archived`.
     #[must_use]
     pub fn new_store(&self) -> Store {
-        Store::borrowing(Arc::clone(self.oldest().store().driver()))
+        Store::borrowing(Arc::clone(driver_of(self.oldest().store())))
     }
 
     /// Writes this many bytes that cannot be compressed.
@@ -234,7 +235,7 @@ impl Deployment {
         let deadline = self.env.deadline(PATIENCE);
         let serves = |replica: &u32| {
             let topology = self.node(*replica).topology();
-            topology.is_some_and(|now| is_meant(&now) && !now.is_loading_any())
+            topology.is_some_and(|now| is_meant(&now) && !now.loads().is_loading_any())
         };
         let first = loop {
             if let Some(replica) = self.running().into_iter().find(serves) {

@@ -540,7 +540,15 @@ fn members_that_are_all_told_to_leave_at_once_stay() {
                 task.wait(None).await.unwrap();
             };
             futures_util::future::join_all([0, 1, 2].map(leave)).await;
-            assert_eq!(app.node(0).topology().unwrap().staying_members().len(), 3);
+            assert_eq!(
+                app.node(0)
+                    .topology()
+                    .unwrap()
+                    .membership()
+                    .staying_members()
+                    .len(),
+                3
+            );
         },
     );
 }

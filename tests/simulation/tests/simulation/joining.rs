@@ -344,7 +344,7 @@ fn partitions_whose_next_owner_dies_return_to_those_that_are_there() {
         }
         world.cluster.apply(&Fault::Restart { node: 2 });
         world.settle().await;
-        assert!(!seen(&world, 1).is_moving());
+        assert!(!seen(&world, 1).move_plan().is_moving());
     });
 }
 
@@ -404,7 +404,7 @@ fn moves_continue_if_their_driver_cannot_reach_the_new_member() {
         assert!(has_its_share(), "{:?}", seen(&world, 1).moves);
         world.cluster.apply(&Fault::Heal);
         world.settle().await;
-        assert!(!seen(&world, 1).is_moving());
+        assert!(!seen(&world, 1).move_plan().is_moving());
     });
 }
 
@@ -457,8 +457,8 @@ fn a_new_owner_has_a_complete_copy_of_a_strong_shard_before_a_former_one_deletes
                 .map(|member| member.number)
         };
         let moved = |topology: &Topology| {
-            !topology.is_moving()
-                && number(topology).is_some_and(|number| topology.held_by(number) > 0)
+            !topology.move_plan().is_moving()
+                && number(topology).is_some_and(|number| topology.move_plan().held_by(number) > 0)
         };
         while !node.topology().is_some_and(|topology| moved(&topology)) {
             world.env.sleep(Duration::from_millis(10)).await;
@@ -513,13 +513,13 @@ fn a_move_continues_after_the_leader_that_copies_a_shard_has_restarted() {
             while cluster.engine(1).unwrap().stats().memory_bytes < 1 << 20 {
                 env.sleep(Duration::from_millis(10)).await;
             }
-            assert!(node.topology().unwrap().is_moving());
+            assert!(node.topology().unwrap().move_plan().is_moving());
             cluster.apply(&Fault::Kill { node: 2 });
             cluster.apply(&Fault::Restart { node: 2 });
         };
         tokio::join!(biased; resizing, restart).0.unwrap();
         env.sleep(Duration::from_secs(60)).await;
-        assert!(!node.topology().unwrap().is_moving());
+        assert!(!node.topology().unwrap().move_plan().is_moving());
     });
 }
 

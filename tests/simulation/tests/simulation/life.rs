@@ -798,7 +798,9 @@ fn a_replacement_with_half_a_copy_recovers_alone() {
         app.start(2).await;
         app.env.sleep(SECOND * 13).await;
         let topology = app.node(2).topology().unwrap();
-        assert!(topology.is_moving() && topology.full_members().len() == 3);
+        assert!(
+            topology.move_plan().is_moving() && topology.membership().full_members().len() == 3
+        );
         app.allow_loss_of_lag().await;
         app.lose(&[0, 1]);
         app.network.set_usual(LinkQuality::default());

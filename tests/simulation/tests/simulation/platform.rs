@@ -57,14 +57,14 @@ fn a_careless_platform_loses_nothing() {
 }
 
 #[test]
-fn a_newcomer_owns_its_share_ten_seconds_after_it_was_ready() {
+fn a_learner_owns_its_share_ten_seconds_after_it_was_ready() {
     with_three(async |app| {
-        let newcomer = app.add().await;
-        app.node(newcomer).ready_once().await.unwrap();
+        let learner = app.add().await;
+        app.node(learner).ready_once().await.unwrap();
         app.env.sleep(SECOND * 9).await;
-        assert!(share(app, newcomer) == 0.0);
+        assert!(share(app, learner) == 0.0);
         app.env.sleep(SECOND * 3).await;
-        assert!(share(app, newcomer) > 0.2);
+        assert!(share(app, learner) > 0.2);
     });
 }
 
@@ -75,19 +75,19 @@ fn a_leaving_member_ends_a_probation_only_if_it_has_no_other_place() {
             replicas,
             |_| {},
             async |app| {
-                let newcomer = app.add().await;
-                app.ready(newcomer).await;
+                let learner = app.add().await;
+                app.ready(learner).await;
                 app.stop(&[1]).await;
                 assert_eq!(members(app), replicas);
-                assert_eq!(share(app, newcomer) > 0.0, is_promoted);
-                app.check(newcomer).await;
+                assert_eq!(share(app, learner) > 0.0, is_promoted);
+                app.check(learner).await;
             },
         );
     }
 }
 
 #[test]
-fn any_member_of_three_hands_over_to_a_newcomer_without_a_copy() {
+fn any_member_of_three_hands_over_to_a_learner_without_a_copy() {
     const VALUE_BYTES: usize = 200_000;
     const VALUES: usize = 100;
     for leaving in 0..3 {
@@ -99,46 +99,42 @@ fn any_member_of_three_hands_over_to_a_newcomer_without_a_copy() {
                     .collect();
                 bucket.put(number.to_string(), value).await.unwrap();
             }
-            let newcomer = app.add().await;
-            app.ready(newcomer).await;
+            let learner = app.add().await;
+            app.ready(learner).await;
             app.network.record();
             app.stop(&[leaving]).await;
             let sent: usize = app.network.take_log().iter().map(|frame| frame.bytes).sum();
             assert!(sent < VALUES * VALUE_BYTES / 10, "{sent} bytes");
-            app.check(newcomer).await;
+            app.check(learner).await;
         });
     }
 }
 
 #[test]
-fn newcomers_that_crash_together_take_nothing_with_them() {
+fn learners_that_crash_together_take_nothing_with_them() {
     with_three(async |app| {
-        let newcomers = [app.add().await, app.add().await, app.add().await];
-        for newcomer in newcomers {
-            app.node(newcomer).ready_once().await.unwrap();
+        let learners = [app.add().await, app.add().await, app.add().await];
+        for learner in learners {
+            app.node(learner).ready_once().await.unwrap();
         }
         app.env.sleep(SECOND * 3).await;
-        newcomers
-            .into_iter()
-            .for_each(|newcomer| app.kill(newcomer));
+        learners.into_iter().for_each(|learner| app.kill(learner));
         app.check(0).await;
         app.all_ready().await;
     });
 }
 
 #[test]
-fn a_single_replica_outlives_newcomers_that_crash() {
+fn a_single_replica_outlives_learners_that_crash() {
     with_replicas(
         1,
         |settings| settings.expect = 1,
         async |app| {
-            let newcomers = [app.add().await, app.add().await];
-            for newcomer in newcomers {
-                app.node(newcomer).ready_once().await.unwrap();
+            let learners = [app.add().await, app.add().await];
+            for learner in learners {
+                app.node(learner).ready_once().await.unwrap();
             }
-            newcomers
-                .into_iter()
-                .for_each(|newcomer| app.kill(newcomer));
+            learners.into_iter().for_each(|learner| app.kill(learner));
             app.check(0).await;
         },
     );
@@ -183,7 +179,7 @@ fn a_silent_member_of_three_waits_for_its_replacement() {
 }
 
 #[test]
-fn a_newcomer_takes_the_places_of_a_silent_member_and_no_others() {
+fn a_learner_takes_the_places_of_a_silent_member_and_no_others() {
     with_replicas(
         6,
         |_| {},

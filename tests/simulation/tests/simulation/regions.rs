@@ -510,7 +510,7 @@ fn a_member_goes_to_the_other_region_with_its_data() {
                 "two machines remain in the first region"
             );
         }
-        assert!(topology.held_by(own.number) > 0);
+        assert!(topology.move_plan().held_by(own.number) > 0);
         links(world, |_, _| NEAR_MS);
         for key in &keys {
             let entry = bucket(world, 0)

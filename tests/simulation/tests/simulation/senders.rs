@@ -11,6 +11,7 @@ use ringkeep_commands::Command;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
+use ringkeep_store::run_commands;
 use ringkeep_wire::{Kind, LinkQuality};
 
 use super::planted::is_caught;
@@ -332,8 +333,7 @@ fn a_large_reply_is_asked_for_once_although_its_update_is_slow() {
             Command::SetRange.call(["k".into(), "100000".into(), "v".into()]),
         ];
         let kinds = frames(world, async {
-            sender
-                .run(ringkeep_commands::Calls::from(calls), None)
+            run_commands(&sender, ringkeep_commands::Calls::from(calls), None)
                 .await
                 .unwrap()
         })

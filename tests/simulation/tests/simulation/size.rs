@@ -346,7 +346,7 @@ fn a_move_waits_for_a_new_owner_whose_link_is_busy_with_one_large_value() {
         };
         node.alter_bucket("jobs", changes).await.unwrap();
         let deadline = world.env.deadline(Duration::from_secs(600));
-        while node.topology().unwrap().is_moving() {
+        while node.topology().unwrap().move_plan().is_moving() {
             assert!(!deadline.passed());
             world.env.sleep(Duration::from_millis(100)).await;
         }

@@ -45,7 +45,7 @@ async fn lose_one_and_cut_the_power_of_another(app: &Deployment, is_at_once: boo
     app.start(1).await;
     if app.env.random_below(2) == 0 {
         // This may hit the waiver or the load.
-        let is_loading = || app.node(2).topology().unwrap().is_loading_any();
+        let is_loading = || app.node(2).topology().unwrap().loads().is_loading_any();
         wait_for_a_while(app, &is_loading).await;
         app.allow_loss_of_lag().await;
         let second = 1 + u32::try_from(app.env.random_below(2)).unwrap();
@@ -555,6 +555,7 @@ fn a_verdict_that_the_old_era_has_outlived_loses_no_archived_write() {
                 ..Recovery::default()
             };
             let era = topology
+                .eras()
                 .with_era_after(
                     &recovery,
                     number(0),
@@ -600,7 +601,11 @@ fn a_member_that_is_cut_off_does_not_finish_its_earlier_recovery() {
         let id = app.node(0).id();
         let before = app.node(0).topology().unwrap();
         let author = before.member_with_id(&id).unwrap().number;
-        let era = before.with_era(author, &[author].into()).unwrap().epoch;
+        let era = before
+            .eras()
+            .with_era(author, &[author].into())
+            .unwrap()
+            .epoch;
         app.split_off(&[0]);
         app.change_head(&|head| {
             let reach = head.reach();

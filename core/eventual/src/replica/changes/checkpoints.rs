@@ -2,100 +2,35 @@
 //! Merkle trees, so a checkpoint's root and keys always fit together. Nothing is tracked before the first poll.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
 use crate::replica::merkle::Tree;
-use crate::replica::trees::{Forest, RecordChange};
-use ringkeep_base::capacity::ITEM_BYTES;
+use crate::replica::merkle::{Forest, RecordChange};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
+use ringkeep_engines::{DirtyKeys, KeyBudget};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::control::CopyChanges;
 
 /// The root of a tree without keys.
 const EMPTY_ROOT: u128 = 0;
 
-/// The memory for the keys of all checkpoints of a node.
-#[derive(Debug)]
-pub(in crate::replica) struct KeyBudget {
-    free_bytes: AtomicU64,
-}
-
-impl KeyBudget {
-    pub(in crate::replica) fn new(bytes: u64) -> Self {
-        Self {
-            free_bytes: AtomicU64::new(bytes),
-        }
-    }
-
-    fn take(&self, bytes: u64) -> bool {
-        let reduce = |free: u64| free.checked_sub(bytes);
-        self.free_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, reduce)
-            .is_ok()
-    }
-
-    fn release(&self, bytes: u64) {
-        self.free_bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-}
-
 /// The root of a shard at a poll, and the keys that changed afterwards.
 #[derive(Debug)]
 struct Checkpoint {
     root: u128,
     /// For each key, whether its record was removed.
-    keys: BTreeMap<Bytes, bool>,
-    budget: Arc<KeyBudget>,
+    keys: DirtyKeys<bool>,
 }
 
 impl Checkpoint {
     fn new(root: u128, budget: &Arc<KeyBudget>) -> Self {
         Self {
             root,
-            keys: BTreeMap::new(),
-            budget: Arc::clone(budget),
+            keys: DirtyKeys::new(budget),
         }
     }
-
-    /// Returns false if the budget has no room for the key.
-    fn add(&mut self, key: &[u8], is_removed: bool) -> bool {
-        if let Some(was_removed) = self.keys.get_mut(key) {
-            *was_removed |= is_removed;
-            return true;
-        }
-        if !self.budget.take(charge(key)) {
-            return false;
-        }
-        // Copied, because the key may be a slice of a large message.
-        self.keys.insert(Bytes::copy_from_slice(key), is_removed);
-        true
-    }
-
-    fn absorb(&mut self, mut later: Self) {
-        for (key, is_removed) in std::mem::take(&mut later.keys) {
-            if let Some(was_removed) = self.keys.get_mut(&key) {
-                *was_removed |= is_removed;
-                self.budget.release(charge(&key));
-            } else {
-                self.keys.insert(key, is_removed);
-            }
-        }
-    }
-}
-
-impl Drop for Checkpoint {
-    fn drop(&mut self) {
-        let bytes = self.keys.keys().map(|key| charge(key)).sum();
-        self.budget.release(bytes);
-    }
-}
-
-fn charge(key: &[u8]) -> u64 {
-    (ITEM_BYTES + key.len()) as u64
 }
 
 /// The known changes of one shard.
@@ -123,7 +58,7 @@ impl Tracked {
             return Some(latest);
         }
         let mut archived = archived.filter(|archived| roots.contains(&archived.root))?;
-        archived.absorb(latest);
+        archived.keys.absorb(latest.keys);
         Some(archived)
     }
 }
@@ -190,7 +125,7 @@ impl Checkpoints {
             .entry(change.bucket)
             .or_insert_with(first_change);
         if let Tracked::Known { latest, .. } = tracked
-            && !latest.add(change.key, change.after.is_none())
+            && !latest.keys.add(change.key, change.after.is_none())
         {
             *tracked = Tracked::Overflowed;
         }
@@ -221,7 +156,7 @@ impl Checkpoints {
             if let Some(base) = base.filter(|base| !base.keys.is_empty()) {
                 let since = Some(base.root);
                 changed.push(CopyChanges { shard, root, since });
-                let latest = Checkpoint::new(root, &base.budget);
+                let latest = Checkpoint::new(root, base.keys.budget());
                 let archived = Some(base);
                 self.shards
                     .insert(bucket, Tracked::Known { archived, latest });
@@ -267,11 +202,14 @@ pub(super) struct ChangedKeys<'a>([&'a Checkpoint; 2]);
 impl ChangedKeys<'_> {
     /// The first `count` keys after a key, in order.
     pub(super) fn first(&self, after: Option<&Bytes>, count: usize) -> Vec<Bytes> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut keys = Vec::new();
         for checkpoint in self.0 {
-            let following = checkpoint.keys.range::<Bytes, _>((from, Bound::Unbounded));
-            keys.extend(following.take(count).map(|(key, _)| key.clone()));
+            let following = checkpoint.keys.after(after.map(|key| &key[..]));
+            keys.extend(
+                following
+                    .take(count)
+                    .map(|(key, _)| Bytes::copy_from_slice(key)),
+            );
         }
         keys.sort();
         keys.dedup();
@@ -282,7 +220,7 @@ impl ChangedKeys<'_> {
     pub(super) fn was_removed(&self, key: &[u8]) -> bool {
         self.0
             .iter()
-            .any(|checkpoint| checkpoint.keys.get(key) == Some(&true))
+            .any(|checkpoint| checkpoint.keys.get(key) == Some(true))
     }
 }
 

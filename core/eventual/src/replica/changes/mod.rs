@@ -25,7 +25,7 @@ use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::control::{ChangesPage, PolledCopies};
 
-pub(super) use checkpoints::{Checkpoints, KeyBudget};
+pub(super) use checkpoints::Checkpoints;
 
 /// Shards that a poll checks before other tasks get a turn.
 const POLL_STEP_SHARDS: usize = 2_048;
@@ -104,16 +104,16 @@ impl Replica {
         let mut checked = 0;
         for partition in topology.partition_ids() {
             let mut owned = Vec::new();
-            let mut is_newcomer = false;
+            let mut is_incoming = false;
             for bucket in &buckets {
                 if self.owns(topology, partition, bucket) {
                     owned.push(bucket.id);
                     let replica_set = topology.replica_set(partition, bucket);
-                    is_newcomer |= replica_set.is_newcomer(self.number());
+                    is_incoming |= replica_set.is_incoming(self.number());
                 }
             }
             // Checked before and after, because a recovery may end or begin meanwhile.
-            let was_complete = self.counts(partition) && (!is_newcomer || has_copied(partition));
+            let was_complete = self.counts(partition) && (!is_incoming || has_copied(partition));
             let changed = self
                 .trees
                 .with_checkpoints(partition, |checkpoints, forest| {

@@ -31,7 +31,7 @@ const SHARD: ShardId = ShardId {
 const OWNER: NodeNumber = NodeNumber(1);
 const ROOMY_BYTES: u64 = 1 << 20;
 /// Room for three short keys.
-const TIGHT_BYTES: u64 = 450;
+const TIGHT_BYTES: u64 = 300;
 
 /// A replica with one shard, and a model of its archive.
 struct World {

@@ -11,6 +11,9 @@ use std::time::Duration;
 use super::head::HeadWriter;
 use super::restore::{CHUNK_BYTES, Check, overtaken};
 use super::strong;
+use super::verdict::{
+    awaits_era, condemned, given_up, is_pending, lacks_era, new_loads, overtaken_loads,
+};
 use crate::NodeCore;
 use crate::administration::version_floor;
 use crate::notice;
@@ -24,7 +27,6 @@ use ringkeep_ring::moves::Reports;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{Recovery, Topology};
-use ringkeep_wire::control::decode_topology;
 
 /// The steps of a recovery, before any is taken. It displays itself for the operator and the log.
 #[derive(Debug)]
@@ -51,130 +53,66 @@ pub(crate) struct Plan {
     dead: BTreeSet<String>,
 }
 
-impl NodeCore {
-    /// Whether this member's topology lacks the recovery that a head has decided on.
-    pub(crate) fn is_verdict_pending(&self, head: &Head) -> bool {
-        let topology = self.topology.current();
-        topology.is_some_and(|own| own.cluster == head.roster.cluster && is_pending(&own, head))
-    }
-
-    /// Gives stranded shards their waiver. Their removed owners never return, so there is nothing to wait for.
-    pub(crate) async fn waive_stranded(self: &Arc<Self>) -> Result<()> {
-        let _turn = self.agreement.rebuilding.lock().await;
-        if !self.topology.trusts_waivers() {
-            self.revoke_waivers().await?;
-        }
-        let (topology, reports) = self.agreement.survey().await?;
-        let mut stranded = BTreeMap::new();
-        for partition in topology.partition_ids() {
-            stranded.extend(topology.stranded_in(partition, &reports));
-        }
-        if stranded.is_empty() {
-            return Ok(());
-        }
-        let head = own_head(self).await?;
-        if head
-            .as_ref()
-            .is_some_and(|head| self.is_verdict_pending(head))
-        {
-            return Ok(());
-        }
-        let waived = BTreeSet::from_iter(stranded.keys().copied());
-        stranded.retain(|shard, _| topology.buckets[&shard.bucket].max_bytes.is_none());
-        let caches = waived.len() - stranded.len();
-        let recovery = Recovery {
-            lost: stranded,
-            waived,
-            base: topology.epoch,
-            ..Recovery::default()
-        };
-        let mut plan = Plan::with_shards(self, topology, &reports, head, recovery).await?;
-        plan.caches = caches;
-        plan.has_lacking_owner = true;
-        plan.check_heard()?;
-        plan.skip_damaged_archive(self).await?;
-        plan.force(self).await
-    }
-
-    /// Ends the waivers of this member's shards. They may rest on data that it has lost since.
-    async fn revoke_waivers(&self) -> Result<()> {
-        let serving = self.serving()?;
-        let damages = serving.damages_marked.load(Ordering::Acquire);
-        let (topology, _reports) = self.agreement.survey().await?;
-        let mut shards = topology.shards_of(serving.number);
-        shards.retain(|shard| topology.has_removed_owner(*shard));
-        planted!(WaiversOutliveDamage => shards.clear());
-        if !shards.is_empty() {
-            let deadline = self.env.deadline(self.settings.timeout());
-            self.agreement
-                .propose(&TopologyChange::Revoke(topology.epoch, shards), deadline)
-                .await?;
-        }
-        *self.topology.standing.damages_declared.lock() = Some(damages);
-        Ok(())
-    }
+/// Whether this member's topology lacks the recovery that a head has decided on.
+pub(crate) fn is_verdict_pending(core: &NodeCore, head: &Head) -> bool {
+    let topology = core.topology.current();
+    topology.is_some_and(|own| own.cluster == head.roster.cluster && is_pending(&own, head))
 }
 
-fn is_pending(topology: &Topology, head: &Head) -> bool {
-    let is_awaited = |shard: &ShardId| topology.awaits_load(*shard);
-    lacks_era(topology, head)
-        || !condemned(topology, head).is_empty()
-        || new_loads(topology, head).iter().any(is_awaited)
-}
-
-fn lacks_era(topology: &Topology, head: &Head) -> bool {
-    head.restore.is_some() && topology.epoch.era < head.roster.epoch.era
-}
-
-/// Whether a head has a verdict with a new era, but no sign that this has begun.
-fn awaits_era(topology: &Topology, head: &Head) -> Result<bool> {
-    if !lacks_era(topology, head) {
-        return Ok(false);
+/// Gives stranded shards their waiver. Their removed owners never return, so there is nothing to wait for.
+pub(crate) async fn waive_stranded(core: &Arc<NodeCore>) -> Result<()> {
+    let _turn = core.agreement.rebuilding.lock().await;
+    if !core.topology.trusts_waivers() {
+        revoke_waivers(core).await?;
     }
-    Ok(decode_topology(&head.topology)?.epoch.era < head.roster.epoch.era)
-}
-
-/// The condemned members, and the ephemeral ones that have joined the old era after a verdict with a new one.
-fn given_up(topology: &Topology, head: &Head) -> Result<BTreeSet<NodeNumber>> {
-    let mut dead = condemned(topology, head);
-    if awaits_era(topology, head)? {
-        for member in topology.members.values() {
-            let gives_way = member.ephemeral && head.roster.member(&member.id).is_none();
-            if gives_way && !topology.is_removed(member.number) {
-                dead.insert(member.number);
-            }
-        }
+    let (topology, reports) = core.agreement.survey().await?;
+    let mut stranded = BTreeMap::new();
+    for partition in topology.partition_ids() {
+        stranded.extend(topology.waivers().stranded_in(partition, &reports));
     }
-    Ok(dead)
-}
-
-/// The shards that a head loads, if a topology lacks the floor for that. A load would then discard its own keys.
-pub(super) fn new_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
-    match &head.restore {
-        Some(restore) if restore.floor > topology.load_floor && !topology.opening => {
-            restore.shards.clone()
-        }
-        _ => BTreeSet::new(),
+    if stranded.is_empty() {
+        return Ok(());
     }
-}
-
-/// The shards that a head loads for a plan which another change has overtaken. They serve on.
-pub(super) fn overtaken_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
-    if topology.epoch < head.roster.epoch || !condemned(topology, head).is_empty() {
-        return BTreeSet::new();
+    let head = own_head(core).await?;
+    if head
+        .as_ref()
+        .is_some_and(|head| is_verdict_pending(core, head))
+    {
+        return Ok(());
     }
-    let mut shards = new_loads(topology, head);
-    shards.retain(|shard| !topology.awaits_load(*shard));
-    shards
+    let waived = BTreeSet::from_iter(stranded.keys().copied());
+    stranded.retain(|shard, _| topology.buckets[&shard.bucket].max_bytes.is_none());
+    let caches = waived.len() - stranded.len();
+    let recovery = Recovery {
+        lost: stranded,
+        waived,
+        base: topology.epoch,
+        ..Recovery::default()
+    };
+    let mut plan = Plan::with_shards(core, topology, &reports, head, recovery).await?;
+    plan.caches = caches;
+    plan.has_lacking_owner = true;
+    plan.check_heard()?;
+    plan.skip_damaged_archive(core).await?;
+    plan.force(core).await
 }
 
-/// The members of a topology that a head has declared dead.
-fn condemned(topology: &Topology, head: &Head) -> BTreeSet<NodeNumber> {
-    let members = topology.members.values();
-    let dead = members.filter(|member| {
-        head.roster.verdict_on(&member.id).is_some() && !topology.is_removed(member.number)
-    });
-    dead.map(|member| member.number).collect()
+/// Ends the waivers of this member's shards. They may rest on data that it has lost since.
+async fn revoke_waivers(core: &NodeCore) -> Result<()> {
+    let serving = core.serving()?;
+    let damages = serving.damages_marked.load(Ordering::Acquire);
+    let (topology, _reports) = core.agreement.survey().await?;
+    let mut shards = topology.shards_of(serving.number);
+    shards.retain(|shard| topology.waivers().has_removed_owner(*shard));
+    planted!(WaiversOutliveDamage => shards.clear());
+    if !shards.is_empty() {
+        let deadline = core.env.deadline(core.settings.timeout());
+        core.agreement
+            .propose(&TopologyChange::Revoke(topology.epoch, shards), deadline)
+            .await?;
+    }
+    *core.topology.standing.damages_declared.lock() = Some(damages);
+    Ok(())
 }
 
 impl HeadWriter {
@@ -245,7 +183,7 @@ impl HeadWriter {
         }
         let dead = condemned(&topology, &head);
         let mut waived = new_loads(&topology, &head);
-        waived.retain(|shard| topology.may_be_stranded(*shard, &reports));
+        waived.retain(|shard| topology.waivers().may_be_stranded(*shard, &reports));
         let mut plan = Plan::new(&self.core, topology, &reports, Some(head), dead).await?;
         if plan.recovery.loading.as_ref() == Some(&restore.shards) {
             // The head needs no change then.
@@ -268,11 +206,13 @@ impl HeadWriter {
         let mut shards = BTreeMap::new();
         let mut doubtful = lost.clone();
         for &shard in head.restore.iter().flat_map(|restore| &restore.shards) {
-            if topology.is_loading(shard) {
+            if topology.loads().is_loading(shard) {
                 shards.insert(shard, Nodes::default());
-            } else if topology.may_be_stranded(shard, reports) {
+            } else if topology.waivers().may_be_stranded(shard, reports) {
                 doubtful.entry(shard).or_insert_with(|| {
-                    topology.remaining_owners(shard.partition, &topology.buckets[&shard.bucket])
+                    topology
+                        .waivers()
+                        .remaining_owners(shard.partition, &topology.buckets[&shard.bucket])
                 });
             }
         }
@@ -339,18 +279,21 @@ impl Plan {
                 dead.extend(member.ephemeral.then_some(member.number));
             }
         }
-        let needs_era = topology.lacks_voters(&absent) || above.era > topology.epoch.era;
+        let needs_era =
+            topology.membership().lacks_voters(&absent) || above.era > topology.epoch.era;
         if !needs_era && dead.is_empty() {
             // This fails with the reason why there is nothing to recover.
-            topology.with_era(me, &reached)?;
+            topology.eras().with_era(me, &reached)?;
         }
         let mut plan = Self::new(core, topology, &reports, head, dead).await?;
         plan.absent = &absent - &plan.recovery.dead;
         if needs_era {
-            plan.era = Some(
-                plan.topology
-                    .with_era_after(&plan.recovery, me, &reached, above)?,
-            );
+            plan.era = Some(plan.topology.eras().with_era_after(
+                &plan.recovery,
+                me,
+                &reached,
+                above,
+            )?);
         }
         Ok(plan)
     }
@@ -387,7 +330,7 @@ impl Plan {
                 .iter()
                 .copied()
                 .filter(|voter| !reports.contains_key(voter));
-            if topology.lacks_voters(&absent.collect()) {
+            if topology.membership().lacks_voters(&absent.collect()) {
                 return Err(overtaken(
                     "no majority of the voters can be reached: run \"ringkeep cluster recover\" first",
                 ));
@@ -457,12 +400,15 @@ impl Plan {
                 .shards_to_load(&topology, reports, head, &recovery.lost)
                 .await?;
             recovery.unheard = loading.values().flatten().copied().collect();
-            for shard in loading.keys().filter(|shard| !topology.is_loading(**shard)) {
+            for shard in loading
+                .keys()
+                .filter(|shard| !topology.loads().is_loading(**shard))
+            {
                 if let Some(Mark::Position(mark)) = head.marks.get(shard)
-                    && topology.has_undone(mark.term.epoch)
+                    && topology.eras().has_undone(mark.term.epoch)
                     && let Some(bucket) = topology.buckets.get(&shard.bucket)
                 {
-                    let owners = topology.remaining_owners(shard.partition, bucket);
+                    let owners = topology.waivers().remaining_owners(shard.partition, bucket);
                     recovery.forked.extend(owners);
                 }
             }

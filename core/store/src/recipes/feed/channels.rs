@@ -12,7 +12,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::mailbox::Mailbox;
-use super::{Listener, Registration, closed, unavailable};
+use super::{Listener, Registration, closed, listen, unavailable};
 use crate::Bucket;
 use ringkeep_base::Backoff;
 use ringkeep_base::capacity::ITEM_BYTES;
@@ -170,64 +170,74 @@ impl Bucket {
     /// Subscribes to a channel. Messages that are published after the call has ended arrive. Each bucket has its own
     /// channels, which are apart from its keys.
     pub fn subscribe(&self, channel: impl Into<Bytes>) -> Subscribe {
-        self.subscribe_to(Topic {
-            is_channel: true,
-            is_prefix: false,
-            name: channel.into(),
-        })
+        subscribe_to(
+            self,
+            Topic {
+                is_channel: true,
+                is_prefix: false,
+                name: channel.into(),
+            },
+        )
     }
 
     /// Subscribes to all channels with a prefix.
     pub fn subscribe_prefix(&self, prefix: impl Into<Bytes>) -> Subscribe {
-        self.subscribe_to(Topic {
-            is_channel: true,
-            is_prefix: true,
-            name: prefix.into(),
-        })
+        subscribe_to(
+            self,
+            Topic {
+                is_channel: true,
+                is_prefix: true,
+                name: prefix.into(),
+            },
+        )
     }
+}
 
-    /// Subscribes to the names of keys that may have changed. Each is the channel of an empty message, and may arrive
-    /// several times. Unlike a watch, this reads nothing. Only for the crates of Ringkeep.
-    #[doc(hidden)]
-    pub fn subscribe_keys(&self, prefix: impl Into<Bytes>) -> Subscribe {
-        self.subscribe_to(Topic {
+/// Subscribes to the names of keys that may have changed. Each is the channel of an empty message, and may arrive
+/// several times. Unlike a watch, this reads nothing.
+pub fn subscribe_keys(bucket: &Bucket, prefix: impl Into<Bytes>) -> Subscribe {
+    subscribe_to(
+        bucket,
+        Topic {
             is_channel: false,
             is_prefix: true,
             name: prefix.into(),
-        })
-    }
+        },
+    )
+}
 
-    /// Counts the subscribers of a channel in other processes than that of the store's member. Only for the crates of
-    /// Ringkeep.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`, and `QuorumUnavailable` if the store has no member.
-    #[doc(hidden)]
-    pub async fn distant_subscribers(&self, channel: Bytes, with_prefixes: bool) -> Result<u32> {
-        let driver = &self.store.driver;
-        let action = FeedAction::Count {
-            channel,
-            with_prefixes,
-        };
-        let member = driver.home().ok_or_else(ringkeep_peers::no_cluster)?;
-        let resolved = self.resolve()?;
-        let request = FeedRequest {
-            bucket: resolved.id,
-            member,
-            action,
-        };
-        Ok(driver
-            .feed(resolved.cluster(), request, self.deadline(None)?)
-            .await?
-            .subscribers)
-    }
+/// Counts the subscribers of a channel in other processes than that of the store's member.
+///
+/// # Errors
+/// `NoSuchBucket`, and `QuorumUnavailable` if the store has no member.
+pub async fn distant_subscribers(
+    bucket: &Bucket,
+    channel: Bytes,
+    with_prefixes: bool,
+) -> Result<u32> {
+    let driver = &bucket.store.driver;
+    let action = FeedAction::Count {
+        channel,
+        with_prefixes,
+    };
+    let member = driver.home().ok_or_else(ringkeep_peers::no_cluster)?;
+    let resolved = bucket.resolve()?;
+    let request = FeedRequest {
+        bucket: resolved.id,
+        member,
+        action,
+    };
+    Ok(driver
+        .feed(resolved.cluster(), request, bucket.deadline(None)?)
+        .await?
+        .subscribers)
+}
 
-    fn subscribe_to(&self, topic: Topic) -> Subscribe {
-        Subscribe {
-            bucket: self.clone(),
-            topic,
-            timeout: None,
-        }
+fn subscribe_to(bucket: &Bucket, topic: Topic) -> Subscribe {
+    Subscribe {
+        bucket: bucket.clone(),
+        topic,
+        timeout: None,
     }
 }
 
@@ -352,9 +362,7 @@ impl Subscribe {
         } = self;
         let deadline = bucket.deadline(timeout)?;
         let queue = Arc::<Queue>::default();
-        let registration = bucket
-            .listen(topic, Arc::clone(&queue) as _, deadline)
-            .await?;
+        let registration = listen(&bucket, topic, Arc::clone(&queue) as _, deadline).await?;
         let subscription = Subscription {
             bucket,
             registration,

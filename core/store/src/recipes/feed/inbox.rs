@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::mailbox::Mailbox;
-use super::{Listener, Message, Registration, closed};
+use super::{Listener, Message, Registration, closed, listen};
 use crate::Bucket;
 use ringkeep_base::capacity::ITEM_BYTES;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -15,8 +15,7 @@ use ringkeep_base::ids::Time;
 use ringkeep_base::quota::{Charge, Quota};
 use ringkeep_wire::feed::Topic;
 
-/// The messages for one client. Only for the crates of Ringkeep.
-#[doc(hidden)]
+/// The messages for one client.
 #[derive(Debug)]
 pub struct Inbox {
     bucket: Bucket,
@@ -24,7 +23,6 @@ pub struct Inbox {
 }
 
 /// A message in an inbox.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Delivery {
     /// The label of the subscription that it has reached.
@@ -37,7 +35,6 @@ pub struct Delivery {
 }
 
 /// A subscription of an inbox. Dropping it ends the subscription.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Listening(Registration);
 
@@ -78,10 +75,14 @@ impl Inbox {
             quota: Arc::clone(quota),
             queue: Arc::clone(&self.queue),
         };
-        self.bucket
-            .listen(topic, Arc::new(slot), self.bucket.deadline(None)?)
-            .await
-            .map(Listening)
+        listen(
+            &self.bucket,
+            topic,
+            Arc::new(slot),
+            self.bucket.deadline(None)?,
+        )
+        .await
+        .map(Listening)
     }
 
     /// Waits until later messages reach this subscription and all earlier ones.

@@ -24,7 +24,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::{Bucket, Driver};
-pub use channels::{Message, Publish, Subscribe, Subscription};
+pub use channels::{
+    Message, Publish, Subscribe, Subscription, distant_subscribers, subscribe_keys,
+};
 use channels::{Publisher, Routes};
 use coverage::Coverage;
 pub use inbox::{Delivery, Inbox, Listening};
@@ -36,7 +38,8 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_peers::Followers;
 use ringkeep_ring::Topology;
 use ringkeep_wire::feed::Topic;
-pub use watch::{Change, Watch, WatchOptions};
+pub use watch::{Watch, WatchOptions};
+pub use watcher::Change;
 
 /// The feeds of a store.
 #[derive(Debug, Default)]
@@ -124,50 +127,48 @@ impl Feeds {
     }
 }
 
-impl Bucket {
-    /// Adds a listener to the feed of this bucket. The caller must call `leave`.
-    async fn listen(
-        &self,
-        topic: Topic,
-        listener: Arc<dyn Listener>,
-        deadline: Deadline,
-    ) -> Result<Registration> {
-        let most = self.store.driver.settings().tuning.key_bytes as usize;
-        if topic.name.len() > most || topic.name.is_empty() && !topic.is_prefix {
-            let name = if topic.is_prefix {
-                "prefix"
-            } else if topic.is_channel {
-                "channel"
-            } else {
-                "key"
-            };
-            return Err(Error::invalid(format!(
-                "the {name} has {} bytes: give it 1 to {most}",
-                topic.name.len()
-            )));
-        }
-        let resolved = self.resolve_or_wait(deadline).await?;
-        let mut open = self.store.feeds.open.lock();
-        if open.is_closed {
-            return Err(closed("store"));
-        }
-        if let Some(feed) = open.feeds.get(&resolved.id)
-            && let Ok(registration) = feed.add(&topic, &listener)
-        {
-            return Ok(registration);
-        }
-        let feed = Feed::new(
-            Arc::clone(&self.store.driver),
-            resolved.id,
-            &resolved.topology,
-        );
-        open.feeds
-            .retain(|_, feed| feed.state.lock().ended.is_none());
-        open.feeds.insert(resolved.id, Arc::clone(&feed));
-        let registration = feed.add(&topic, &listener);
-        links::start(feed);
-        registration
+/// Adds a listener to the feed of this bucket. The caller must call `leave`.
+async fn listen(
+    bucket: &Bucket,
+    topic: Topic,
+    listener: Arc<dyn Listener>,
+    deadline: Deadline,
+) -> Result<Registration> {
+    let most = bucket.store.driver.settings().tuning.key_bytes as usize;
+    if topic.name.len() > most || topic.name.is_empty() && !topic.is_prefix {
+        let name = if topic.is_prefix {
+            "prefix"
+        } else if topic.is_channel {
+            "channel"
+        } else {
+            "key"
+        };
+        return Err(Error::invalid(format!(
+            "the {name} has {} bytes: give it 1 to {most}",
+            topic.name.len()
+        )));
     }
+    let resolved = bucket.resolve_or_wait(deadline).await?;
+    let mut open = bucket.store.feeds.open.lock();
+    if open.is_closed {
+        return Err(closed("store"));
+    }
+    if let Some(feed) = open.feeds.get(&resolved.id)
+        && let Ok(registration) = feed.add(&topic, &listener)
+    {
+        return Ok(registration);
+    }
+    let feed = Feed::new(
+        Arc::clone(&bucket.store.driver),
+        resolved.id,
+        &resolved.topology,
+    );
+    open.feeds
+        .retain(|_, feed| feed.state.lock().ended.is_none());
+    open.feeds.insert(resolved.id, Arc::clone(&feed));
+    let registration = feed.add(&topic, &listener);
+    links::start(feed);
+    registration
 }
 
 impl Feed {

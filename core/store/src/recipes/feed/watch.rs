@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::watcher::Watcher;
-use crate::{Bucket, Version};
+use super::watcher::{Change, Watcher};
+use crate::Bucket;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_wire::feed::Topic;
@@ -23,17 +23,6 @@ pub struct WatchOptions {
     /// How long the start may take, and how long the cluster may be away later before `next` fails. The defaults are
     /// the store's timeout and 30 seconds.
     pub timeout: Option<Duration>,
-}
-
-/// The new state of a key.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Change {
-    /// The key.
-    pub key: Bytes,
-    /// The value, or `None` after a delete or an expiry. Of several siblings, it is the newest.
-    pub value: Option<Bytes>,
-    /// The version of the value in a strong bucket.
-    pub version: Option<Version>,
 }
 
 /// A stream of changes. Dropping it ends the watch.

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::mailbox::Mailbox;
 use super::mirror::Values;
-use super::{Change, Listener, Registration, closed, unavailable};
-use crate::batches::Many;
+use super::{Listener, Registration, closed, listen, unavailable};
+use crate::batches::{Many, run_each};
 use crate::bucket::Resolved;
 use crate::{Bucket, TimeLimit, Version};
 use ringkeep_base::Backoff;
@@ -169,9 +169,8 @@ impl Watcher {
         let now = bucket.env().now();
         // This asks for the first scan.
         shared.missed(now);
-        let registration = bucket
-            .listen(topic.clone(), Arc::clone(&shared) as _, deadline)
-            .await?;
+        let registration =
+            listen(&bucket, topic.clone(), Arc::clone(&shared) as _, deadline).await?;
         let task = Task {
             bucket: bucket.clone(),
             shared: Arc::clone(&shared),
@@ -654,8 +653,7 @@ async fn read(
             caller: Caller::Thread,
             stale: false,
         };
-        let replies = bucket
-            .run_each(resolved, &calls.into(), many)
+        let replies = run_each(bucket, resolved, &calls.into(), many)
             .await
             .into_iter();
         return replies
@@ -780,4 +778,15 @@ fn shown(resolved: &Resolved, record: &Record, now: Time) -> Option<Found> {
         expires: sibling.expires,
         value: sibling.value(now)?.clone(),
     })
+}
+
+/// The new state of a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    /// The key.
+    pub key: Bytes,
+    /// The value, or `None` after a delete or an expiry. Of several siblings, it is the newest.
+    pub value: Option<Bytes>,
+    /// The version of the value in a strong bucket.
+    pub version: Option<Version>,
 }

@@ -34,7 +34,6 @@ pub struct GetOrSet<F> {
 }
 
 /// The first half of [`Bucket::get_or_set`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum Cached {
     /// The key has this value.
@@ -116,7 +115,7 @@ impl<'a> Caller<'a> {
 
     async fn read(&self) -> Result<Option<Bytes>> {
         let arrived = self.computation.seen.lock().arrived;
-        let found = self.bucket.get_cached(&self.key).await?;
+        let found = get_cached(self.bucket, &self.key).await?;
         if let Some(value) = &found {
             let mut seen = self.computation.seen.lock();
             seen.value = Some((value.clone(), arrived));
@@ -195,11 +194,10 @@ impl Bucket {
         }
     }
 
-    /// Returns the value of a key, or the right to compute it. Only for the crates of Ringkeep.
+    /// Returns the value of a key, or the right to compute it.
     ///
     /// # Errors
     /// `Timeout` if another process still computes after `wait`. Otherwise as for a write.
-    #[doc(hidden)]
     pub async fn get_or_lock(
         &self,
         key: impl Into<Bytes>,
@@ -208,7 +206,7 @@ impl Bucket {
         let key = key.into();
         let run = async {
             let lock_key = Inner::Computing.key(&key, [])?;
-            if let Some(value) = self.get_cached(&key).await? {
+            if let Some(value) = get_cached(self, &key).await? {
                 return Ok(Cached::Value(value));
             }
             Caller::arrive(self, key)
@@ -217,23 +215,23 @@ impl Bucket {
         };
         run.await.map_err(|error: Error| error.during("get_or_set"))
     }
+}
 
-    async fn get_cached(&self, key: &Bytes) -> Result<Option<Bytes>> {
-        self.get(key.clone())
-            .options(ReadOptions {
-                event_loop: true,
-                ..ReadOptions::default()
-            })
-            .await
-    }
+async fn get_cached(bucket: &Bucket, key: &Bytes) -> Result<Option<Bytes>> {
+    bucket
+        .get(key.clone())
+        .options(ReadOptions {
+            event_loop: true,
+            ..ReadOptions::default()
+        })
+        .await
 }
 
 impl Lock {
-    /// The second half of [`Bucket::get_or_set`]. Only for the crates of Ringkeep.
+    /// The second half of [`Bucket::get_or_set`].
     ///
     /// # Errors
     /// As for a write.
-    #[doc(hidden)]
     pub fn fill(&self, value: Bytes, options: WriteOptions) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let filled = self

@@ -16,7 +16,7 @@ use crate::bucket::Bucket;
 use crate::options::{WriteOptions, expiry, milliseconds};
 use crate::recipes::queue::{delay_ms, split_head};
 use crate::recipes::waiters::Waiter;
-use crate::strong::{no_reply, transact};
+use crate::strong::{command_on_key, no_reply, transact};
 use crate::version::Version;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -266,16 +266,15 @@ impl Guard {
             return Ok(());
         }
         let call = Command::Fill.call([holder.key.slice_ref(key), value, holder.value.clone()]);
-        holder
-            .bucket
-            .command(
-                Call {
-                    expiry: expiry(options.ttl),
-                    ..call
-                },
-                options,
-            )
-            .await?;
+        command_on_key(
+            &holder.bucket,
+            Call {
+                expiry: expiry(options.ttl),
+                ..call
+            },
+            options,
+        )
+        .await?;
         holder.abandon();
         Ok(())
     }

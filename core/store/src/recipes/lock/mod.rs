@@ -132,8 +132,7 @@ impl Lock {
         self.fence
     }
 
-    /// Notes that a block of the application runs under this lock, so that `close` waits for it. Only for the bindings.
-    #[doc(hidden)]
+    /// Notes that a block of the application runs under this lock, so that `close` waits for it.
     pub fn begin_block(&self) {
         self.guard.begin_work();
     }

@@ -143,8 +143,7 @@ impl Claim {
         Box::pin(self.end("release", Ending::Stopped, || 0))
     }
 
-    /// Gives the job back without counting the attempt. Only for the bindings, if a canceled call has claimed it.
-    #[doc(hidden)]
+    /// Gives the job back without counting the attempt. Use it if no handler has seen the job.
     pub fn unseen(&self) {
         *self.state.lock() = State::Ended;
         self.guard.end(Ending::Unseen, 0);
