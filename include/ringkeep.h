@@ -349,7 +349,8 @@ rk_status rk_publish_async(rk_bucket *b,
                            rk_op **op);
 
 /* Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
-   were already deleted stay deleted. *out gets their number. out may be NULL. Options: timeout_ms. */
+   were already deleted stay deleted. Only in strong buckets. *out gets their number. out may be NULL.
+   Options: timeout_ms. */
 rk_status rk_delete_queue(rk_bucket *b, rk_bytes queue, const rk_opts *o, uint64_t *out, rk_error *err);
 
 /* Like rk_delete_queue, but returns at once: see rk_get_async. The value of the entry is the result, as
