@@ -2,7 +2,6 @@
 // Next.js loads the modules of an application while it builds them, but in its server only at their first request.
 
 const fs = require('node:fs')
-const { createRequire } = require('node:module')
 const path = require('node:path')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { inspect } = require('node:util')
@@ -19,7 +18,11 @@ const WITHOUT_DATA = ['put', 'putMany', 'push', 'publish', 'jobs']
 const UNCHANGED = ['constructor', 'queue', 'subscribe', 'events', 'work', 'mirror', 'createBucket', 'alterBucket']
 const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
 
-const isBuild = ({ NEXT_PHASE }) => NEXT_PHASE === 'phase-production-build'
+/** `NEXT_PHASE` is set only after the configuration has been loaded. */
+function isBuild({ NEXT_PHASE }) {
+  const [, program = '', command] = process.argv
+  return NEXT_PHASE === 'phase-production-build' || (path.basename(program) === 'next' && command === 'build')
+}
 
 /** The store of a build must neither join the cluster, nor leave a directory in the image. */
 const needsEmptyStore = (variables) => isBuild(variables) && !variables.RINGKEEP_CONNECT
@@ -27,27 +30,14 @@ const needsEmptyStore = (variables) => isBuild(variables) && !variables.RINGKEEP
 /** The exports of a module that Next.js has loaded. */
 const loaded = (name) => require.cache[Object.keys(require.cache).find((file) => file.endsWith(name))]?.exports
 
+const route = () => loaded('work-async-storage.external.js')?.workAsyncStorage.getStore()?.route
+
 /** Ends the build. Keyv, or a page, could catch an error and keep its fallback for good. */
 function failBuild(name) {
-  const page = loaded('work-async-storage.external.js')?.workAsyncStorage.getStore()?.route ?? 'a module, or a function such as getStaticProps'
-  const remedy = 'Call it during a request, after connection() of next/server, or give the build RINGKEEP_CONNECT'
+  const page = route() ?? 'a module, or a function such as getStaticProps'
+  const remedy = 'Call it in a page or route after `await connection()` of next/server, or give the build RINGKEEP_CONNECT'
   console.error(invalid(`ringkeep: in ${page}, ${name} would use the empty store of next build. ${remedy}`))
   process.exit(1)
-}
-
-/**
- * Tells Next.js that the present page or route needs a request. That throws or never ends, unless it is static anyway.
- * Returns whether the call comes from such a page, and not from a module that loads.
- */
-async function awaitRequest() {
-  try {
-    await createRequire(process.argv[1])('next/server').connection()
-  } catch (error) {
-    const isSignal = !(error instanceof Error) || error.digest !== undefined || error.$$typeof !== undefined
-    if (isSignal) throw error
-    return !error.message.includes('outside a request scope')
-  }
-  return true
 }
 
 /** A mirror of the empty store. Its reads cannot wait for a request. */
@@ -85,9 +75,11 @@ async function* iterate(promise) {
   yield* await promise
 }
 
-async function refuseUnlessDeferred(name) {
-  const isStatic = await awaitRequest()
-  if (isStatic || !WITHOUT_DATA.includes(name)) failBuild(name)
+/** No read of the empty store returns or throws, because the application could keep either result for other pages. */
+function refuseUnlessDeferred(name) {
+  // With `cacheComponents`, Next.js leaves unfinished I/O to the request.
+  if (rendering()?.type === 'prerender') return new Promise(() => {})
+  if (route() !== undefined || !WITHOUT_DATA.includes(name)) failBuild(name)
 }
 
 let renderings
@@ -133,7 +125,7 @@ function pauseIfPrerendering() {
 
 let isPrevented = false
 
-/** Leaves the pages that use the store to their requests. */
+/** Lets the store act like a remote database while Next.js renders ahead of requests. */
 function preventPrerendering(variables, Mirror, Bucket, ...others) {
   if (isPrevented) return
   isPrevented = true
@@ -142,9 +134,7 @@ function preventPrerendering(variables, Mirror, Bucket, ...others) {
   if (needsEmptyStore(variables)) {
     intercept(classes, refuseUnlessDeferred)
     Bucket.prototype.mirror = async () => refusingMirror()
-  } else if (isBuild(variables)) {
-    intercept(classes, awaitRequest)
-  } else if (isServer()) {
+  } else if (isBuild(variables) || isServer()) {
     intercept(classes, pauseIfPrerendering)
   }
 }

@@ -170,7 +170,7 @@ class Claim(Generic[T]):
         """
         return self._end(self._native.done)
 
-    def fail(self, error: BaseException | str, /) -> Coroutine[Any, Any, None]:
+    def fail(self, error: BaseException | str) -> Coroutine[Any, Any, None]:
         """Gives the job back with this error, to be claimed again after its backoff. After its last attempt, it is dead."""
         return self._end(lambda: self._native.fail(error))
 

@@ -313,7 +313,7 @@ class Claim(Generic[_T]):
         """Raises ConditionFailed if the lease is lost, so that another worker may have the job."""
     def done(self) -> None:
         """Removes the job from the queue. Raises ConditionFailed if the lease was lost."""
-    def fail(self, error: BaseException | str, /) -> None:
+    def fail(self, error: BaseException | str) -> None:
         """Gives the job back with this error, to be claimed again after its backoff."""
     def release(self, delay: Seconds = 0) -> None:
         """Gives the job back, to be claimed again after `delay` seconds. After its last attempt, it is dead."""

@@ -29,6 +29,7 @@ GUIDE = (TOP / "docs/guides/frameworks.md").read_text()
 FILES = dict(re.findall(r"^```(?:ts|py)\n(?://|#) (\S+)\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL))
 NEXT_FILES = ["next.config.ts", "db.ts", "instrumentation.ts", "app/visits/route.ts"]
 NEXT = ["node", "node_modules/next/dist/bin/next"]
+LAYOUT = "export default ({ children }) => <html><body>{children}</body></html>"
 TSC = ["node_modules/.bin/tsc", "--strict", "--module", "nodenext", "--target", "es2022", "--skipLibCheck"]
 ENVIRONMENT = {**os.environ, "NEXT_TELEMETRY_DISABLED": "1", "HOST": "127.0.0.1", "HOSTNAME": "127.0.0.1"}
 #: Time limit in seconds. Longer than any step takes, even on a loaded machine.
@@ -148,11 +149,14 @@ def site(tmp_path: Path, modules: Path) -> Iterator[Site]:
 
 
 def test_the_standalone_output_of_next_survives_a_deployment(site: Site) -> None:
-    site.write(*NEXT_FILES)
+    site.write(*NEXT_FILES, "app/page.ts")
+    (site.folder / "app/layout.js").write_text(LAYOUT)
     run(site.folder, *NEXT, "build")
     assert not (site.folder / "data").exists()
     shutil.rmtree(site.folder / "node_modules")
     site.deploy(["node", ".next/standalone/server.js"])
+    with urllib.request.urlopen(f"http://127.0.0.1:{site.servers[-1].port}", timeout=PATIENCE) as page:
+        assert b"6 visits" in page.read()
 
 
 def test_next_prerenders_nothing_from_the_store_and_refuses_an_ephemeral_store_that_opens_late(site: Site) -> None:
@@ -173,12 +177,20 @@ def test_next_prerenders_nothing_from_the_store_and_refuses_an_ephemeral_store_t
     "route",
     [
         "export const dynamic = 'force-static'\nexport const GET = async () => Response.json(await db.count().catch(() => 0))",
+        "export const revalidate = 60\nexport const GET = async () => Response.json(await db.count().catch(() => 0))",
         "const { size } = await db.mirror()\nexport const GET = () => Response.json(size)",
     ],
 )
 def test_next_refuses_to_build_a_page_from_the_empty_store(site: Site, route: str) -> None:
     site.write(*NEXT_FILES)
     (site.folder / "app/route.ts").write_text("import { db } from '../db'\n" + route)
+    with pytest.raises(AssertionError, match="the empty store of next build"):
+        run(site.folder, *NEXT, "build")
+
+
+def test_next_refuses_to_build_its_configuration_from_the_empty_store(site: Site) -> None:
+    read = "import { fromEnv } from 'ringkeep'\nawait (await fromEnv('data')).get('k')\nexport default {}"
+    (site.folder / "next.config.mjs").write_text(read)
     with pytest.raises(AssertionError, match="the empty store of next build"):
         run(site.folder, *NEXT, "build")
 

@@ -264,7 +264,6 @@ impl Claim {
 
     /// Gives the job back with an exception or a text, to be claimed again after its backoff. After its last attempt, it
     /// is dead.
-    #[pyo3(signature = (error, /))]
     fn fail(&self, error: &Object<'_>) -> PyResult<Py<PyAny>> {
         self.caller
             .run_plain(error.py(), self.handle.end(failure(error)?))
