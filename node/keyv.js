@@ -9,7 +9,6 @@ class KeyvStore extends EventEmitter {
   #store
   #bucket
   #opening
-  #isBuild = process.env.NEXT_PHASE === 'phase-production-build'
   // Keyv provides its iterator only for dialects that it knows.
   opts = { dialect: 'redis' }
   namespace
@@ -23,8 +22,6 @@ class KeyvStore extends EventEmitter {
   }
 
   #open() {
-    // Next.js must see a read of each page that it builds.
-    if (this.#isBuild) return this.#createUnlessPresent()
     return (this.#opening ??= this.#createUnlessPresent())
   }
 

@@ -214,6 +214,13 @@ impl Control for NodeCore {
         })
     }
 
+    fn has_lost_keys(self: Arc<Self>, _deadline: Deadline) -> BoxFuture<'static, Result<bool>> {
+        Box::pin(async move {
+            let _guard = self.gate.enter()?;
+            Ok(requests::has_lost_keys(&self).await)
+        })
+    }
+
     fn explain(
         self: Arc<Self>,
         request: ExplainRequest,

@@ -92,6 +92,8 @@ pub trait Control: Send + Sync {
     fn verify(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>>;
     /// Returns the state of the cluster.
     fn status(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<Status>>;
+    /// Whether a removal or a damaged disk may have lost keys, and no operator has accepted that.
+    fn has_lost_keys(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<bool>>;
     /// Asks all replicas of a key for its state.
     fn explain(self: Arc<Self>, request: ExplainRequest)
     -> BoxFuture<'static, Result<Explanation>>;

@@ -331,6 +331,13 @@ impl Driver {
         })
     }
 
+    /// See [`Control::has_lost_keys`].
+    pub(crate) fn has_lost_keys(&self, deadline: Deadline) -> BoxFuture<'static, Result<bool>> {
+        self.control(Effect::Idempotent, deadline, move |control| {
+            control.has_lost_keys(deadline)
+        })
+    }
+
     /// See [`Control::status`].
     #[must_use]
     pub fn status(&self, deadline: Deadline) -> BoxFuture<'static, Result<Status>> {

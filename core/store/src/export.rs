@@ -111,7 +111,7 @@ impl Bucket {
     ///
     /// # Errors
     /// The same as for a scan, `InvalidArgument` at a collection of a Redis client, and `Io` if the output fails.
-    /// `Corruption` after the last key, if the status reports `data_lost`.
+    /// `Corruption` after the last key, if a removal or a damaged disk may have lost keys.
     pub async fn export(
         &self,
         out: &mut (dyn Write + Send),
@@ -136,12 +136,11 @@ impl Bucket {
             advance(keys);
         }
         out.flush().map_err(fault)?;
-        self.store.driver.refresh(self.deadline(None)?).await?;
         if self
             .store
             .driver
-            .topology()
-            .is_some_and(|topology| !topology.lost.is_empty())
+            .has_lost_keys(self.deadline(None)?)
+            .await?
         {
             let text = "the cluster has lost data, so this export may lack keys. To get the rest, export to `-`, or \
                         accept the loss with `ringkeep cluster repair`";

@@ -40,7 +40,9 @@ pub use explain::{
 };
 pub use gossip::{Gossip, GossipDelta, GossipDeltaReply};
 pub use patch::Patch;
-pub use status::{AskStatus, MemberInfo, Persist, PersistReply, Status, StatusReply};
+pub use status::{
+    AskLoss, AskStatus, LossReply, MemberInfo, Persist, PersistReply, Status, StatusReply,
+};
 pub use tasks::{AwaitTask, CancelTask, StartTask, TaskId, TaskReply, TaskReport};
 
 /// Maximum size of a client's control request in bytes. It contains at most a key, path or data centres.
@@ -109,6 +111,8 @@ kinds! {
     41 => VerifyTopology(FetchTopology),
     42 => FetchMemory(FetchMemory),
     43 => MemoryReply(MemoryUse),
+    44 => AskLoss(AskLoss),
+    45 => LossReply(LossReply),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

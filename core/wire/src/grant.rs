@@ -244,6 +244,7 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
                 Kind::FetchTopology(_)
                 | Kind::VerifyTopology(_)
                 | Kind::Status(_)
+                | Kind::AskLoss(_)
                 | Kind::Explain(_)
                 | Kind::FetchEvents(_)
                 | Kind::AwaitTask(_),

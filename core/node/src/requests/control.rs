@@ -89,7 +89,11 @@ pub(super) async fn answer_control(
             archive::answer_archive(core, kind, sender.unwrap_or_default()).await
         }
         Kind::Status(status) => answer_status(core, status).await,
-        Kind::Inspect(_) | Kind::FetchMemory(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
+        Kind::AskLoss(_)
+        | Kind::Inspect(_)
+        | Kind::FetchMemory(_)
+        | Kind::Explain(_)
+        | Kind::FetchEvents(_) => {
             let reply = tokio::select! {
                 biased;
                 // First, because each of a thousand waiting questions would otherwise still read its value.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ringkeep_commands::{Outcome, Reply};
+use ringkeep_engines::has_lost_data;
 
 use crate::{Node, NodeCore};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -248,6 +249,14 @@ pub(crate) async fn answer_inquiry(core: &Arc<NodeCore>, kind: Kind) -> Result<K
             };
             Ok(Kind::ExplainReply(explain_now(core, &request).await?))
         }
+        Kind::AskLoss(ask) => {
+            let has_lost_keys = if ask.of_all {
+                has_lost_keys(core).await
+            } else {
+                knows_loss(core)
+            };
+            Ok(Kind::LossReply(control::LossReply { has_lost_keys }))
+        }
         Kind::FetchMemory(_) => Ok(Kind::MemoryReply(memory_use(core))),
         Kind::FetchEvents(fetch) => {
             let page = events_page(core, &fetch).await?;
@@ -405,4 +414,33 @@ impl Node {
         let answers = join_all(topology.members.keys().copied().map(ask)).await;
         answers.into_iter().flatten().collect()
     }
+}
+
+fn knows_loss(core: &NodeCore) -> bool {
+    let topology = core.topology.current();
+    has_lost_data(core.engine.as_ref())
+        || topology.is_some_and(|topology| !topology.lost.is_empty())
+}
+
+/// Whether a member that answers knows of a loss. Each notes its damage before it serves without those keys.
+pub(crate) async fn has_lost_keys(core: &NodeCore) -> bool {
+    if knows_loss(core) {
+        return true;
+    }
+    let Some(topology) = core.topology.current() else {
+        return false;
+    };
+    let deadline = core
+        .env
+        .deadline(Duration::from_millis(core.settings.timeouts.peer_ms));
+    let is_asked =
+        |node: &NodeNumber| Some(*node) != core.topology.number() && !core.peers.is_down(*node);
+    let others = topology.members.keys().copied().filter(is_asked);
+    let question = Kind::AskLoss(control::AskLoss { of_all: false });
+    let replies =
+        join_all(others.map(|node| ask_member(&core.peers, node, question.clone(), deadline)))
+            .await;
+    replies
+        .iter()
+        .any(|reply| matches!(reply, Ok(Kind::LossReply(reply)) if reply.has_lost_keys))
 }

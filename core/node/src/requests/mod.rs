@@ -19,7 +19,7 @@ mod strong;
 
 pub(crate) use coordinating::{read_anywhere, scan_here, write_anywhere, write_elsewhere};
 pub(crate) use feeds::feed_anywhere;
-pub(crate) use inquiry::{events_page, explain_now};
+pub(crate) use inquiry::{events_page, explain_now, has_lost_keys};
 pub(crate) use service::Service;
 pub(crate) use strong::{
     may_wait_for_disk, note_latency, owner, read_here, transact_unshared, unshared,

@@ -252,3 +252,26 @@ async fn a_replacement_is_refused() {
     assert!(new.env().deadline(TIMEOUT).limit(is_refused).await.is_ok());
     cluster.close().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_fails_if_another_member_has_lost_the_only_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut options = options(1, directory.path());
+    options.settings.archive = None;
+    options.settings.archive_secret = None;
+    let cluster = Cluster::start(options).await.unwrap();
+    let node = cluster.node(0).unwrap();
+    let bucket = node.default_bucket();
+    for key in keys() {
+        bucket.put(key, NEW_VALUE).await.unwrap();
+    }
+    let export = async || bucket.export(&mut std::io::sink(), &drop).await;
+    assert_eq!(export().await.unwrap(), 300);
+
+    kill_and_damage(&cluster, directory.path()).await;
+    cluster.restart(DAMAGED).await.unwrap();
+    for key in keys() {
+        read(&node, "default", &key).await;
+    }
+    assert_eq!(export().await.unwrap_err().kind(), ErrorKind::Corruption);
+}

@@ -215,6 +215,11 @@ impl Backup {
             let text = "the cluster has gone on without lost members during the backup: repeat it";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
+        let ask = || driver_of(&self.store).has_lost_keys(deadline(&self.store));
+        if self.head.lost.is_empty() && retry(&self.store, ask).await? {
+            // A damaged disk does not name its partitions.
+            self.head.lost = topology.partition_ids().collect();
+        }
         let complete = |head: &mut Head| {
             check_unused(head)?;
             head.clone_from(&self.head);

@@ -532,6 +532,13 @@ impl Control for ClientCore {
         })
     }
 
+    fn has_lost_keys(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<bool>> {
+        Box::pin(async move {
+            self.open()?;
+            self.source.has_lost_keys(deadline).await
+        })
+    }
+
     fn explain(
         self: Arc<Self>,
         request: ExplainRequest,

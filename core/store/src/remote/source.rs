@@ -227,7 +227,7 @@ impl FetchedTopology {
     /// each round. Only for requests that can be repeated.
     async fn ask(&self, kind: &Kind, deadline: Deadline) -> Result<Kind> {
         let mut timeout = match kind {
-            Kind::Explain(_) => deadline.remaining() / 2,
+            Kind::Explain(_) | Kind::AskLoss(_) => deadline.remaining() / 2,
             _ => FIRST_TIMEOUT,
         };
         let mut reason = Reason::default();
@@ -447,6 +447,14 @@ impl FetchedTopology {
         match self.ask(&verify, deadline).await? {
             Kind::TopologyReply(reply) => self.take(reply),
             _ => Err(control::unexpected_reply("a request for the topology")),
+        }
+    }
+
+    pub(super) async fn has_lost_keys(&self, deadline: Deadline) -> Result<bool> {
+        let question = Kind::AskLoss(control::AskLoss { of_all: true });
+        match self.ask(&question, deadline).await? {
+            Kind::LossReply(reply) => Ok(reply.has_lost_keys),
+            _ => Err(control::unexpected_reply("a question about lost keys")),
         }
     }
 

@@ -87,6 +87,18 @@ messages! {
         notes: Vec<String> = LINES,
     }
 
+    /// Asks whether keys may be lost. Unlike the status, the answer does not wait for gossip.
+    pub struct AskLoss {
+        /// Whether the member also asks the others.
+        of_all: bool,
+    }
+
+    /// Answers an `AskLoss`.
+    pub struct LossReply {
+        /// Whether there is a loss that no operator has accepted.
+        has_lost_keys: bool,
+    }
+
     /// Asks a member to sync everything that it has acknowledged to disk.
     pub struct Persist {}
 

@@ -408,6 +408,13 @@ fn status() -> Samples {
         ("status", Kind::Status(control::AskStatus::default())),
         ("status_reply", Kind::StatusReply(reply)),
         ("error", Kind::Error(failure())),
+        ("ask_loss", Kind::AskLoss(control::AskLoss { of_all: true })),
+        (
+            "loss_reply",
+            Kind::LossReply(control::LossReply {
+                has_lost_keys: true,
+            }),
+        ),
         ("persist", Kind::Persist(control::Persist {})),
         ("persist_reply", Kind::PersistReply(persisted)),
     ]
