@@ -397,6 +397,13 @@ impl Members {
         }
     }
 
+    /// Lets all members learn that the next beat has reached an epoch.
+    pub fn announce_epoch(&mut self, epoch: Epoch) {
+        if self.own.epoch < epoch {
+            self.own.version += 1;
+        }
+    }
+
     /// Announces this node's phase.
     pub fn report_life(&mut self, life: LifeReport) {
         if self.own.life != life {

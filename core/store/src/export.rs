@@ -9,6 +9,7 @@ use std::fmt;
 use std::io::{self, BufRead, BufWriter, Read, Write};
 
 use super::batches::run_each;
+use crate::backup::majority;
 use base64::Engine;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
@@ -106,8 +107,8 @@ impl Visitor<'_> for Text {
 
 impl Bucket {
     /// Writes all keys with their values as JSON lines in key order, and returns the number of keys. Buckets
-    /// with resolver `siblings` export all live siblings. The export is not a snapshot. `advance` receives
-    /// the number of keys so far.
+    /// with resolver `siblings` export all live siblings. It reads from a majority, but is no snapshot.
+    /// `advance` receives the number of keys so far.
     ///
     /// # Errors
     /// The same as for a scan, `InvalidArgument` at a collection of a Redis client, and `Io` if the output fails.
@@ -118,7 +119,12 @@ impl Bucket {
         advance: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<u64> {
         let fault = |error| Error::io("export", error);
-        let mut scan = self.scan(ScanOptions::default()).with_collections();
+        let kind = self.resolve_or_wait(self.deadline(None)?).await?.kind;
+        let options = ScanOptions {
+            read: majority(kind),
+            ..ScanOptions::default()
+        };
+        let mut scan = self.scan(options).with_collections();
         let mut keys = 0;
         while let Some(item) = scan.next().await? {
             let values = exported(&item.entry);

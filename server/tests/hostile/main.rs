@@ -1,7 +1,7 @@
 //! Attacks real nodes with random requests of a reader, on all three ports. No node ends or exceeds
 //! `memory_bytes`. Nothing stays behind, and an honest client is served afterwards.
 //!
-//! The requests come from the tables of commands, routes and messages, so a new one is attacked at once.
+//! The requests come from the tables of commands, routes and messages, so `make test-all` attacks a new one at once.
 //! `RINGKEEP_SEED` selects other attacks, and `RINGKEEP_ROUNDS` sets the number of mixed ones.
 
 #![expect(
@@ -41,6 +41,10 @@ const MEMORY_BYTES: usize = 128 << 20;
 /// Charges that may remain after an attack: those of the honest client.
 const LEFT_BYTES_MAX: usize = 3 << 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+fn runs_all() -> bool {
+    std::env::var_os("TEST_ALL").is_some()
+}
 
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
@@ -276,11 +280,7 @@ async fn attack(size: usize, each: bool) {
                 .map(|attack| vec![attack]),
         );
     }
-    let mixed_rounds = if std::env::var_os("TEST_ALL").is_some() {
-        4
-    } else {
-        1
-    };
+    let mixed_rounds = if runs_all() { 4 } else { 1 };
     for _ in 0..variable("RINGKEEP_ROUNDS", mixed_rounds) {
         rounds.push(
             [Port::Wire, Port::Redis, Port::Http]
@@ -311,7 +311,7 @@ async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
 
 #[tokio::test]
 async fn no_reader_takes_a_node_beyond_its_memory() {
-    attack(1, true).await;
+    attack(1, runs_all()).await;
 }
 
 #[tokio::test]

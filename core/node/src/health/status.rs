@@ -129,6 +129,7 @@ impl Health {
         }
         if all_up {
             notes.extend(seats_note(&topology));
+            notes.extend(self.skipped_note(&topology, me));
         }
         let moving = topology.move_plan().moving();
         let health = match (all_up && notes.is_empty() && moving == 0, available) {
@@ -368,6 +369,18 @@ impl Health {
             !topology.is_removed(*node) && !topology.membership().is_former(*node)
         };
         waits_for.into_iter().filter(stays).map(note).collect()
+    }
+
+    /// Names a member that was left out of a move or a load, until its own report can tell of that.
+    fn skipped_note(&self, topology: &Topology, me: NodeNumber) -> Option<String> {
+        self.topology.with_members(|members| {
+            let mut others = members.states().filter(|state| state.number != me);
+            others.find_map(|state| {
+                let member = topology.members.get(&state.number)?;
+                let note = || format!("{} has missed data, and has yet to catch up", member.id);
+                (state.epoch < member.skipped).then(note)
+            })
+        })?
     }
 
     /// The known problems of all members, each prefixed with the member's id.

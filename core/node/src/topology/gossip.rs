@@ -178,7 +178,14 @@ impl Gossip {
             .unwrap_or_default();
         let problems = shared_problems(self.problems.current());
         let life = self.problems.life();
+        let own = self
+            .topology
+            .number()
+            .and_then(|me| topology.members.get(&me));
         let peers = self.topology.with_members(|members| {
+            if let Some(own) = own {
+                members.announce_epoch(own.skipped);
+            }
             members.admit(topology.epoch, topology.members.keys().copied(), now);
             members.beat(topology.epoch, address, load, recovering, problems);
             members.report_life(life);

@@ -209,7 +209,7 @@ async fn topology_and_time(store: &Store) -> Result<(Arc<Topology>, u64)> {
 }
 
 /// The options that read from a majority of the owners, whatever the bucket's default is.
-fn majority(kind: Kind) -> ReadOptions {
+pub(crate) fn majority(kind: Kind) -> ReadOptions {
     match kind {
         Kind::Strong => ReadOptions::default(),
         Kind::Eventual => ReadOptions {

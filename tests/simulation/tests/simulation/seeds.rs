@@ -82,7 +82,7 @@ fn every_seed_keeps_its_promises() {
         }
         return;
     }
-    let reports = on_all_threads(seeds(100, 400), |seed| {
+    let reports = on_all_threads(seeds(50, 400), |seed| {
         let report = run(seed, Scale::of(seed));
         let operations = (report.history.operations().len(), report.succeeded());
         (

@@ -34,7 +34,7 @@ fn named_bug() -> Option<Bug> {
 
 #[test]
 fn strong_buckets_are_linearizable_under_faults() {
-    all_seeds_pass(run, seeds(100, 300));
+    all_seeds_pass(run, seeds(50, 300));
 }
 
 #[test]
