@@ -79,13 +79,13 @@ def annotated(source: str, kinds: set[str]) -> dict[str, list[str]]:
 
 def test_aio_takes_the_same_types() -> None:
     package = Path(ringkeep.__file__).parent
-    kinds = {"Bucket", "Store", "Scan", "Task"}
+    kinds = {"_CommonBucket", "StrongBucket", "EventualBucket", "Store", "Scan", "Task"}
     sync = annotated((package / "_ringkeep.pyi").read_text(), kinds)
     mirror = annotated((package / "aio.py").read_text(), kinds)
     # The sync stub has an extra overload of `get` for the default. `fn`, `compute` and the items of `put_many` may be
     # async, and `resolve` has an alias.
-    with_functions = ("Bucket.merge", "Bucket.update", "Bucket.transaction", "Bucket.get_or_set")
-    for name in ("Bucket.get", "Bucket.put_many", "Store.bucket", *with_functions):
+    with_functions = ("EventualBucket.merge", "StrongBucket.update", "StrongBucket.transaction", "StrongBucket.get_or_set")
+    for name in ("_CommonBucket.get", "_CommonBucket.put_many", "Store.bucket", *with_functions):
         assert name in sync and name in mirror
         del sync[name], mirror[name]
     assert {name: [one.replace("_T", "T").replace("_K", "K") for one in types] for name, types in sync.items()} == mirror

@@ -272,39 +272,63 @@ fn the_status_names_a_link_that_is_too_slow_for_a_record() {
     });
 }
 
+/// Pauses a founder during the load of an eventual bucket. Returns it just as it goes on.
+async fn load_without_one(app: &Deployment) -> u32 {
+    app.journal.set_load(Load::Idle);
+    let settings = BucketSettings {
+        r: Level::Count(1),
+        w: Level::Count(3),
+        ..BucketSettings::eventual("all", Replicas::Count(3))
+    };
+    app.oldest().create_bucket(settings).await.unwrap();
+    for number in 0..KEYS {
+        app.oldest()
+            .bucket("all")
+            .put(number.to_string(), value(number))
+            .await
+            .unwrap();
+    }
+    app.stop(&[0, 1, 2]).await;
+    app.network.set_usual(LinkQuality {
+        delay_per_mb: SECOND,
+        ..LinkQuality::default()
+    });
+    app.add_many(3).await;
+    app.await_head("the takeover", &|head| head.generation == 2)
+        .await;
+    app.env.sleep(SECOND).await;
+    let late = any_replica(app);
+    app.pause_switch(late).begin();
+    app.await_head("the load", &|head| head.restore.is_none())
+        .await;
+    app.pause_switch(late).end();
+    late
+}
+
+#[test]
+fn no_member_is_healthy_before_an_owner_has_what_it_has_missed_of_a_load() {
+    on_all_threads(seeds(6, 60), |seed| {
+        let tune = |settings: &mut Settings| settings.partitions = PARTITIONS.into();
+        Deployment::run_archived(seed, 3, tune, async |app| {
+            let late = load_without_one(app).await;
+            let other = app.running().into_iter().find(|one| *one != late).unwrap();
+            let deadline = app.env.deadline(SECOND * 600);
+            while app.node(other).status().await.unwrap().health != "healthy" {
+                assert!(!deadline.passed(), "seed {seed}");
+                app.env.sleep(SECOND / 50).await;
+            }
+            let notes = app.node(late).status().await.unwrap().notes.join("; ");
+            assert!(!notes.contains("on this node"), "seed {seed}: {notes}");
+        });
+    });
+}
+
 #[test]
 fn an_owner_that_has_missed_a_load_never_reports_its_keys_as_absent() {
     on_all_threads(seeds(6, 60), |seed| {
         let tune = |settings: &mut Settings| settings.partitions = PARTITIONS.into();
         Deployment::run_archived(seed, 3, tune, async |app| {
-            app.journal.set_load(Load::Idle);
-            let settings = BucketSettings {
-                r: Level::Count(1),
-                w: Level::Count(3),
-                ..BucketSettings::eventual("all", Replicas::Count(3))
-            };
-            app.oldest().create_bucket(settings).await.unwrap();
-            for number in 0..KEYS {
-                app.oldest()
-                    .bucket("all")
-                    .put(number.to_string(), value(number))
-                    .await
-                    .unwrap();
-            }
-            app.stop(&[0, 1, 2]).await;
-            app.network.set_usual(LinkQuality {
-                delay_per_mb: SECOND,
-                ..LinkQuality::default()
-            });
-            app.add_many(3).await;
-            app.await_head("the takeover", &|head| head.generation == 2)
-                .await;
-            app.env.sleep(SECOND).await;
-            let late = any_replica(app);
-            app.pause_switch(late).begin();
-            app.await_head("the load", &|head| head.restore.is_none())
-                .await;
-            app.pause_switch(late).end();
+            let late = load_without_one(app).await;
             let deadline = app.env.deadline(SECOND * 600);
             for number in (0..KEYS).rev() {
                 let found = loop {
