@@ -36,7 +36,7 @@ enum { RK_DEFAULT = 0, RK_ONE, RK_QUORUM, RK_ALL, RK_LOCAL_ONE, RK_LOCAL_QUORUM,
 /* A named keyspace of a store. */
 typedef struct rk_bucket rk_bucket;
 
-/* A claimed job. Its lease is renewed in the background until it is done, released, freed or lost. */
+/* A claimed job. Its claim is renewed in the background until it is done, released, freed or lost. */
 typedef struct rk_claim_handle rk_claim_handle;
 
 /* A cluster of real nodes in this process, for tests. Nodes can be killed, restarted and disconnected. */
@@ -524,10 +524,10 @@ uint64_t rk_claim_attempts(const rk_claim_handle *c);
 /* The error with which the job has last failed. Empty if there is none, or if c is NULL. */
 rk_bytes rk_claim_error(const rk_claim_handle *c);
 
-/* Checks that this process still holds the job. RK_CONDITION_FAILED: the lease is lost or has ended. */
+/* Checks that this process still holds the job. RK_CONDITION_FAILED: the claim is lost or has ended. */
 rk_status rk_claim_check(const rk_claim_handle *c, rk_error *err);
 
-/* Removes the job from its queue. RK_CONDITION_FAILED: the lease was lost. RK_INVALID_ARGUMENT: the job has
+/* Removes the job from its queue. RK_CONDITION_FAILED: the claim was lost. RK_INVALID_ARGUMENT: the job has
    ended before. */
 rk_status rk_claim_done(rk_claim_handle *c, rk_error *err);
 

@@ -96,9 +96,9 @@ class Claim {
   std::uint64_t attempts() const noexcept { return rk_claim_attempts(claim_.get()); }
   // The error with which the job has last failed, or nothing.
   std::string_view error() const noexcept { return detail::view(rk_claim_error(claim_.get())); }
-  // Throws ConditionFailed once the lease is lost or has ended.
+  // Throws ConditionFailed once the claim is lost or has ended.
   void check() const { detail::call(rk_claim_check, claim_.get()); }
-  // Removes the job from its queue. Throws ConditionFailed if the lease was lost.
+  // Removes the job from its queue. Throws ConditionFailed if the claim was lost.
   void done() { detail::call(rk_claim_done, claim_.get()); }
   // Gives the job back with this error, to be claimed again after its backoff. After its last attempt, it is dead.
   void fail(std::string_view error) { detail::call(rk_claim_fail, claim_.get(), detail::bytes(error)); }

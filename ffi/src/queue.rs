@@ -15,7 +15,7 @@ use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
 
 const QUEUE: &str = "the name of the queue";
 
-/// A claimed job. Its lease is renewed in the background until it is done, released, freed or lost.
+/// A claimed job. Its claim is renewed in the background until it is done, released, freed or lost.
 pub struct rk_claim_handle(ClaimHandle);
 
 /// The result of rk_count_jobs.
@@ -224,7 +224,7 @@ pub unsafe extern "C" fn rk_claim_error(c: *const rk_claim_handle) -> rk_bytes {
     error.map_or(EMPTY, |error| borrowed(error.as_bytes()))
 }
 
-/// Checks that this process still holds the job. RK_CONDITION_FAILED: the lease is lost or has ended.
+/// Checks that this process still holds the job. RK_CONDITION_FAILED: the claim is lost or has ended.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_claim_check(
     c: *const rk_claim_handle,
@@ -238,7 +238,7 @@ pub unsafe extern "C" fn rk_claim_check(
     }
 }
 
-/// Removes the job from its queue. RK_CONDITION_FAILED: the lease was lost. RK_INVALID_ARGUMENT: the job has
+/// Removes the job from its queue. RK_CONDITION_FAILED: the claim was lost. RK_INVALID_ARGUMENT: the job has
 /// ended before.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_claim_done(c: *mut rk_claim_handle, err: *mut rk_error) -> rk_status {

@@ -81,7 +81,7 @@ export interface Queue<V = Buffer> {
 }
 
 /**
- * A job that this process works on. Its lease is renewed in the background. Ending it twice is an error. Without
+ * A job that this process works on. Its claim is renewed in the background. Ending it twice is an error. Without
  * an end, the job fails: at the end of `await using`, or when it is garbage-collected.
  */
 export interface Claim<V = Buffer> extends AsyncDisposable {
@@ -94,9 +94,9 @@ export interface Claim<V = Buffer> extends AsyncDisposable {
   readonly error: string | undefined
   /** The `traceparent` of its push. */
   readonly traceparent: string | undefined
-  /** Throws a ConditionFailedError once the lease is lost or has ended. */
+  /** Throws a ConditionFailedError once the claim is lost or has ended. */
   check(): void
-  /** Removes the job from its queue. Rejects with a ConditionFailedError if the lease was lost. */
+  /** Removes the job from its queue. Rejects with a ConditionFailedError if the claim was lost. */
   done(): Promise<void>
   /** Gives the job back with this error, to be claimed again after its backoff. After its last attempt, it is dead. */
   fail(error: unknown): Promise<void>

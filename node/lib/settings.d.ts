@@ -36,7 +36,7 @@ export interface LimitSettings {
   record_age_ms?: number | undefined
   /**
    * Maximum number of connections that a node accepts. Each needs a file descriptor and some memory. One address gets
-   * half of them, or 2,048.
+   * half of them, at least 2,048.
    */
   connections?: number | undefined
 }
@@ -93,7 +93,7 @@ export interface Settings {
    * `file:directory`. A new cluster loads it before it is ready. Each cluster needs its own prefix.
    */
   archive?: string | undefined
-  /** Listen address, `host:port`. Port 0 selects a free port. Without it, the node is a cluster of one. */
+  /** Listen address, `host:port`. Port 0 selects a free port. Without it, `open` makes a cluster of one. */
   listen?: string | undefined
   /**
    * Memory of the node, for its cache, write buffers and requests. A node without a `path` also keeps its data in it,

@@ -125,7 +125,7 @@ class Queue(Generic[T]):
 class Claim(Generic[T]):
     """A job that this process works on. At the end of `async with` it is done; an exception fails it.
 
-    The lease is renewed in the background. Deleting this object before its end fails the job, too.
+    The claim is renewed in the background. Deleting this object before its end fails the job, too.
     """
 
     __slots__ = ("_native", "_unawaited")
@@ -160,11 +160,11 @@ class Claim(Generic[T]):
         return self._native.traceparent
 
     def check(self) -> None:
-        """Raises ConditionFailed if the lease is lost, so that another worker may have the job."""
+        """Raises ConditionFailed if the claim is lost, so that another worker may have the job."""
         self._native.check()
 
     def done(self) -> Coroutine[Any, Any, None]:
-        """Removes the job from the queue. Raises ConditionFailed if the lease was lost.
+        """Removes the job from the queue. Raises ConditionFailed if the claim was lost.
 
         Ending a job twice raises InvalidArgument.
         """

@@ -310,9 +310,9 @@ class Claim(Generic[_T]):
     @property
     def traceparent(self) -> str | None: ...
     def check(self) -> None:
-        """Raises ConditionFailed if the lease is lost, so that another worker may have the job."""
+        """Raises ConditionFailed if the claim is lost, so that another worker may have the job."""
     def done(self) -> None:
-        """Removes the job from the queue. Raises ConditionFailed if the lease was lost."""
+        """Removes the job from the queue. Raises ConditionFailed if the claim was lost."""
     def fail(self, error: BaseException | str) -> None:
         """Gives the job back with this error, to be claimed again after its backoff."""
     def release(self, delay: Seconds = 0) -> None:

@@ -161,7 +161,7 @@ class LimitSettings(TypedDict, total=False):
       are rejected and read again, so tombstones can be removed after this time. Must exceed all time limits
       between nodes plus the usual clock error.
     - `connections`: Maximum number of connections that a node accepts. Each needs a file descriptor and some
-      memory. One address gets half of them, or 2,048.
+      memory. One address gets half of them, at least 2,048.
     """
 
     value_bytes: int

@@ -370,3 +370,8 @@ def test_the_request_of_an_update_repeats_no_call_on_another_key() -> None:
             db.update("{t}b", append, retry=request)
         with pytest.raises(errors.InvalidArgument, match="another call"):
             db.transaction(lambda transaction: transaction.put("{t}a", "2"), retry=request)
+
+
+def test_a_transaction_that_exceeds_a_message_is_invalid() -> None:
+    with Cluster(1) as cluster, pytest.raises(errors.InvalidArgument, match="split it"):
+        cluster.client().transaction(lambda t: [t.put(f"{{a}}{number}", bytes(1 << 20)) for number in range(18)])

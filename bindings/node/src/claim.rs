@@ -8,7 +8,7 @@ use ringkeep_surface::{ClaimHandle, JobEnd, options};
 use crate::event_loop::ThreadState;
 use crate::guard::guard;
 
-/// A job whose lease is renewed until it is done, released or garbage-collected.
+/// A job whose claim is renewed until it is done, released or garbage-collected.
 #[napi]
 pub struct Claim {
     thread: Rc<ThreadState>,
@@ -41,7 +41,7 @@ impl Claim {
         self.thread.reply(0, Ok(Some(self.claim.value())))
     }
 
-    /// Fails once the lease is lost or has ended.
+    /// Fails once the claim is lost or has ended.
     #[napi]
     pub fn check(&self) -> i64 {
         self.thread.reply(0, guard(|| self.claim.check()))

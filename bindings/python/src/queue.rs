@@ -202,7 +202,7 @@ fn dead_job(record: Reply) -> Result<(String, Bytes, u64, String)> {
 
 /// A job that this process works on. At the end of `with` it is done; an exception fails it.
 ///
-/// The lease is renewed in the background. Deleting this object before its end fails the job, too.
+/// The claim is renewed in the background. Deleting this object before its end fails the job, too.
 #[pyclass(frozen, generic, module = "ringkeep")]
 pub(crate) struct Claim {
     handle: ClaimHandle,
@@ -251,12 +251,12 @@ impl Claim {
         self.handle.traceparent()
     }
 
-    /// Raises ConditionFailed if the lease is lost, so that another worker may have the job.
+    /// Raises ConditionFailed if the claim is lost, so that another worker may have the job.
     fn check(&self, py: Python<'_>) -> PyResult<()> {
         or_raise(py, self.handle.check())
     }
 
-    /// Removes the job from the queue. Raises ConditionFailed if the lease was lost. Ending a job twice raises
+    /// Removes the job from the queue. Raises ConditionFailed if the claim was lost. Ending a job twice raises
     /// InvalidArgument.
     fn done(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.caller.run_plain(py, self.handle.end(JobEnd::Done))

@@ -20,7 +20,7 @@ use crate::workers::Working;
 /// The most dead jobs in one reply.
 const DEAD_PAGE: u32 = 256;
 
-/// A job that this process works on. Its lease is renewed until it is done, released or dropped.
+/// A job that this process works on. Its claim is renewed until it is done, released or dropped.
 #[derive(Clone, Debug)]
 pub struct ClaimHandle(Arc<Shared<Claimed>>);
 
@@ -85,7 +85,7 @@ impl ClaimHandle {
     /// Checks that this process still holds the job.
     ///
     /// # Errors
-    /// `ConditionFailed` once the lease is lost or has ended, `Closed`, `Forked`.
+    /// `ConditionFailed` once the claim is lost or has ended, `Closed`, `Forked`.
     pub fn check(&self) -> Result<()> {
         self.0.open()?.claim().check()
     }

@@ -104,7 +104,7 @@ define_settings! {
         /// Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`, `gs://`, `az://`
         /// or `file:///directory`. A new cluster loads it before it is ready. Each cluster needs its own prefix.
         archive: Option<String> = None;
-        /// Listen address, `host:port`. Port 0 selects a free port. Without it, the node is a cluster of one.
+        /// Listen address, `host:port`. Port 0 selects a free port. Without it, `open` makes a cluster of one.
         listen: Option<String> = None;
         /// Memory of the node, for its cache, write buffers and requests. A node without a `path` also keeps its
         /// data in it, and refuses writes when it is full. 0 means a quarter of the memory of the machine or

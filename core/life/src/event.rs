@@ -52,12 +52,13 @@ pub struct View {
     pub is_loading: bool,
     /// Whether it owns shards of caches that have lost their majority.
     pub has_stale_caches: bool,
-    /// Whether a new era has given it back shards that it may have dropped, and the topology does not report that yet.
-    pub has_regained: bool,
+    /// Whether the topology has yet to report a loss: a new era has given it back shards that it may have dropped, or it
+    /// leaves with a damaged disk.
+    pub has_unreported_loss: bool,
     /// Whether it may lack data of shards that have also lost an owner.
     pub may_be_stranded: bool,
     /// Whether the member is a learner.
-    pub is_on_probation: bool,
+    pub is_learner: bool,
     /// Whether it is about to close.
     pub is_closing: bool,
     /// Whether it has uploaded its replicas, and has not served since.

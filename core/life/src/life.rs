@@ -231,7 +231,7 @@ impl Life {
         let Times {
             probation, absence, ..
         } = self.config.times;
-        let is_owner = self.view.as_ref().is_some_and(|view| !view.is_on_probation);
+        let is_owner = self.view.as_ref().is_some_and(|view| !view.is_learner);
         self.phase == Phase::Copying && is_owner && self.in_phase > probation + absence
     }
 
@@ -392,7 +392,7 @@ impl Life {
             Phase::Serving
         } else if self.directory != Directory::Ready {
             Phase::Copying
-        } else if view.is_on_probation {
+        } else if view.is_learner {
             Phase::Probation
         } else {
             Phase::Serving
@@ -448,12 +448,12 @@ impl Life {
             Phase::Restoring => !view.missing.is_empty(),
             _ => false,
         };
-        if view.is_on_probation && wants_place && self.in_phase >= times.probation {
+        if view.is_learner && wants_place && self.in_phase >= times.probation {
             actions.push(Action::Promote);
         }
         actions.push(Action::RemoveSilent);
         actions.extend(view.has_stale_caches.then_some(Action::EmptyCaches));
-        actions.extend(view.has_regained.then_some(Action::ReportLoss));
+        actions.extend(view.has_unreported_loss.then_some(Action::ReportLoss));
         actions.extend(view.may_be_stranded.then_some(Action::Waive));
         let reach_ms = view.reach.strong_ms.min(view.reach.eventual_ms);
         let is_lagging = Duration::from_millis(view.now_ms.saturating_sub(reach_ms)) > times.loss;

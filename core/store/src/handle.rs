@@ -235,7 +235,7 @@ impl Store {
 
     /// Closes the store: waits for its claimed jobs and its operations, and releases its locks, at most for `timeout`.
     /// An ephemeral node also hands over its data and leaves within that time. A job that still runs returns after
-    /// its lease, and that is no attempt. Idempotent.
+    /// its ttl, and that is no attempt. Idempotent.
     #[must_use]
     pub fn close(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = self.clone();

@@ -141,6 +141,20 @@ pub(super) fn numbers<const N: usize>(reply: &Reply) -> Result<[u64; N]> {
         .ok_or_else(no_reply)
 }
 
+/// Refuses a transaction that cannot reach its leader, which checks the exact limit.
+fn check_fits_frame(bucket: &Bucket, calls: &[Call]) -> Result<()> {
+    if calls.len() == 1 {
+        return Ok(());
+    }
+    let bytes: usize = calls.iter().flat_map(Call::values).map(Bytes::len).sum();
+    if bytes > bucket.store.driver.settings().tuning.frame_bytes as usize {
+        return Err(Error::invalid(format!(
+            "the transaction writes {bytes} bytes, which is too much: split it"
+        )));
+    }
+    Ok(())
+}
+
 /// Runs a request with one transaction.
 pub(super) fn transact<'a>(
     bucket: &'a Bucket,
@@ -158,7 +172,7 @@ pub(super) fn transact<'a>(
     // A timeline would make the future too large.
     let written_in = changes_data(calls.iter()).then(|| Arc::clone(&resolved.topology));
     let checked = match resolved.kind {
-        Kind::Strong => check_calls(bucket, &calls),
+        Kind::Strong => check_calls(bucket, &calls).and_then(|()| check_fits_frame(bucket, &calls)),
         Kind::Eventual => Err(only_strong(
             "atomic updates, locks, queues and rate limits need a strong bucket",
         )),

@@ -336,8 +336,7 @@ impl Connection {
             return self.sender.send(frame);
         }
         Err(Error::invalid(format!(
-            "a message of {bytes} bytes exceeds the frame limit of {most}: send less at once, or raise \
-            limits.frame_bytes"
+            "a message of {bytes} bytes exceeds the frame limit of {most}: send less at once"
         )))
     }
 

@@ -391,7 +391,7 @@ fn lines(past: &VecDeque<View>, events: &VecDeque<String>) -> Vec<String> {
         let loads = columns(node.state, loads.each_ref().map(String::as_str));
         format!("  {} node {}   {loads}", look.paint("●"), index + 1)
     };
-    let head = "ringkeep demo: three nodes in this process, each with all data and customers";
+    let head = "Ringkeep: three nodes in this process, each with all data and customers";
     let heads = columns(
         "",
         [

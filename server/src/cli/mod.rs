@@ -30,6 +30,7 @@ mod wait;
 
 use std::ffi::OsString;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches};
 use ringkeep::{Client, Env, Error, Variables};
 use ringkeep_base::settings::pem_text;
@@ -55,7 +56,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
     let matches = without_empty_variables(Arguments::command()).try_get_matches_from(arguments);
     let (json, outcome) = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(Arguments { command }) => (command.json(), start(command)),
-        Err(error) => (asks_json, Err(error.into())),
+        Err(error) => (asks_json, Err(with_grouped_command(error).into())),
     };
     match outcome {
         Ok(()) => 0,
@@ -64,6 +65,26 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
             failure.exit_code()
         }
     }
+}
+
+/// Suggests `cluster leave` for `leave`, instead of a command with a similar name.
+fn with_grouped_command(mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand) else {
+        return error;
+    };
+    let mut commands = Vec::new();
+    for group in Arguments::command().get_subcommands() {
+        if group.find_subcommand(name).is_some() {
+            commands.push(format!("{} {name}", group.get_name()));
+        }
+    }
+    if !commands.is_empty() {
+        error.insert(
+            ContextKind::SuggestedSubcommand,
+            ContextValue::Strings(commands),
+        );
+    }
+    error
 }
 
 fn start(command: Command) -> Outcome {

@@ -36,6 +36,7 @@ async fn commands_reach_an_open_and_a_closed_directory() {
     let folder = tempfile::tempdir().unwrap();
     let path = &folder.path().join("data");
     contains(&run(path, "get visits", 2), &["no data directory"]);
+    contains(&run(path, "repair", 2), &["cluster repair"]);
     assert!(!path.exists());
     let settings = Settings {
         path: Some(path.clone()),

@@ -37,7 +37,7 @@ define_settings! {
         /// between nodes plus the usual clock error.
         record_age_ms: u64 = 30_000, 1_000..=TIMEOUT_MS_MAX;
         /// Maximum number of connections that a node accepts. Each needs a file descriptor and some memory.
-        /// One address gets half of them, or 2,048.
+        /// One address gets half of them, at least 2,048.
         connections: u32 = 4_096, 1..=1 << 20;
     }
 }

@@ -18,7 +18,7 @@ const DEAD_BYTES_MAX: usize = 1 << 20;
 const DELETED_MAX: u64 = 256;
 const DELETED_BYTES_MAX: usize = 1 << 20;
 /// The error of a dead job whose last lease has ended.
-const LEASE_ENDED: &str = "the lease has ended: its worker has died, hung or lost its connection";
+const LEASE_ENDED: &str = "the claim has expired: its worker has died, hung or lost its connection";
 
 /// The reply has the numbers of waiting, claimed and dead jobs, and the age of the oldest ready one in milliseconds.
 pub(crate) fn stats(view: &mut dyn View, call: &Call) -> Done {

@@ -55,7 +55,7 @@ pub(super) fn absence_notes(
             "\"ringkeep cluster remove --force ID\" for each continues with what is left"
         }
         (false, false) => {
-            "run \"ringkeep cluster recover\", then \"ringkeep cluster remove ID\" for each"
+            "run \"ringkeep cluster recover\", then \"ringkeep cluster remove --force ID\" for each"
         }
     };
     let recovers_alone = settings.archive.is_some() && absent.iter().all(is_ephemeral);

@@ -340,7 +340,7 @@ impl ProblemMonitor {
         }
         if !topology.lost.is_empty() {
             let text = format!(
-                "{} partitions lost all replicas, or had incomplete ones, in a removal or a recovery: if writes are missing, load an \
+                "{} partitions lost all replicas, or had incomplete ones, in a removal, a recovery or a leave: if writes are missing, load an \
                 earlier point or a backup with \"ringkeep cluster restore\", and --into or --replace. Then run \"ringkeep cluster repair\"",
                 topology.lost.len()
             );

@@ -19,7 +19,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::{Error, Result};
 use ringkeep_life::{Action, Directory, Event, Phase, Unsaved};
 use ringkeep_membership::chain::TopologyChange;
-use ringkeep_peers::TopologySource;
+use ringkeep_peers::{TopologySource, current};
 
 /// The longest pause between two ticks.
 const TICK: Duration = Duration::from_millis(250);
@@ -236,7 +236,10 @@ async fn act(core: &Arc<NodeCore>, action: Action) {
         Action::Promote => core.arrival.propose_promotion().await,
         Action::RemoveSilent => core.departures.remove_silent().await,
         Action::EmptyCaches => drop(empty_caches(core).await),
-        Action::ReportLoss => drop(report_regained(core).await),
+        Action::ReportLoss if marks::has(core.engine.as_ref(), marks::REGAINED) => {
+            drop(report_regained(core).await);
+        }
+        Action::ReportLoss => drop(report_damage(core).await),
         Action::Waive => {
             // The status names what a waiver waits for.
             let _waived = Box::pin(archive::waive_stranded(core)).await;
@@ -316,6 +319,18 @@ async fn report_regained(core: &NodeCore) -> Result<()> {
          reports them as lost"
     ));
     marks::clear(core.engine.as_ref(), marks::REGAINED).await
+}
+
+/// Lets the report of lost keys outlive this member. Its disk does not name their partitions.
+async fn report_damage(core: &NodeCore) -> Result<()> {
+    if core.agreement.leaves_with_loss() {
+        let partitions = current(core.topology.as_ref())?.partition_ids().collect();
+        let deadline = core.env.deadline(core.settings.timeout());
+        core.agreement
+            .propose(&TopologyChange::ReportLoss(partitions), deadline)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Acts on a topology that this node could not take.

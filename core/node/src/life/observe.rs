@@ -32,9 +32,10 @@ pub(super) fn view(core: &NodeCore) -> Option<View> {
         is_new: topology.opening,
         is_loading: topology.loads().is_loading_any(),
         has_stale_caches: !stale_caches(core, &topology).is_empty(),
-        has_regained: marks::has(core.engine.as_ref(), marks::REGAINED),
+        has_unreported_loss: marks::has(core.engine.as_ref(), marks::REGAINED)
+            || core.agreement.leaves_with_loss(),
         may_be_stranded: may_be_stranded(core, &topology),
-        is_on_probation: me.is_learner,
+        is_learner: me.is_learner,
         is_closing: core.topology.standing.is_closing() || core.gate.is_closed(),
         missing: missing.map(|member| member.id.clone()).collect(),
         now_ms: core.env.unix_ms(),

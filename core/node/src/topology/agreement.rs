@@ -15,6 +15,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::settings::Settings;
+use ringkeep_engines::has_lost_data;
 use ringkeep_membership::MemberState;
 use ringkeep_membership::chain::{Decree, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
@@ -642,6 +643,17 @@ impl Agreement {
         for engine in &serving.engines() {
             engine.report(&mut report);
         }
+        report.keeps |= self.leaves_with_loss();
         report
+    }
+
+    /// Whether this member departs, and only its disk tells that damage has lost keys. It stays until the topology does.
+    pub(crate) fn leaves_with_loss(&self) -> bool {
+        let (Some(topology), Some(me)) = (self.topology.current(), self.topology.number()) else {
+            return false;
+        };
+        topology.departing.contains_key(&me)
+            && topology.lost.is_empty()
+            && has_lost_data(self.engine.as_ref())
     }
 }

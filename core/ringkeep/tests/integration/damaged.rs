@@ -274,4 +274,10 @@ async fn an_export_fails_if_another_member_has_lost_the_only_copy() {
         read(&node, "default", &key).await;
     }
     assert_eq!(export().await.unwrap_err().kind(), ErrorKind::Corruption);
+
+    let damaged = cluster.node(DAMAGED).unwrap();
+    let leave = damaged.start_task(AdminOperation::Leave { node_id: None });
+    leave.await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
+    crate::lost::wait_for_note(&node, "lost all replicas").await;
+    assert_eq!(export().await.unwrap_err().kind(), ErrorKind::Corruption);
 }

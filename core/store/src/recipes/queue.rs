@@ -309,7 +309,7 @@ impl Queue {
             if deadline.passed() {
                 return Err(Error::new(
                     ErrorKind::Timeout,
-                    "very many leases have ended: call again to continue",
+                    "very many claims have expired: call again to continue",
                 ));
             }
             tokio::task::yield_now().await;
@@ -446,7 +446,7 @@ impl Jobs {
 }
 
 impl ClaimJob {
-    /// Sets the lease: how long the job stays claimed after this process has died. At least 100 ms, default 30 s.
+    /// Sets how long the job stays claimed after this process has died. At least 100 ms, default 30 s.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;

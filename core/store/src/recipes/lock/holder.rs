@@ -413,7 +413,7 @@ impl Holder {
                 )
             }
             Subject::Job { .. } => {
-                format!("the lease is lost: {reason}. Stop, because another worker may get the job")
+                format!("the claim is lost: {reason}. Stop, because another worker may get the job")
             }
         };
         Error::new(ErrorKind::ConditionFailed, text)
@@ -458,7 +458,7 @@ impl Holder {
                 // The key has this holder's lock, which must be renewed before it counts.
                 (_, _, Ok(_)) if !attempt.passed() => continue,
                 (_, _, Ok(_)) if waiting.passed() => {
-                    let text = "the cluster answered too late for the ttl or the lease: raise it";
+                    let text = "the cluster answered too late for the ttl: raise it";
                     return Err(Error::new(ErrorKind::Timeout, text));
                 }
                 (_, _, Ok(_)) => {}

@@ -17,7 +17,7 @@ const BACKOFF_FACTOR: u32 = 4;
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 const DROPPED: &str = "its worker has dropped the job without ending it";
 
-/// A job that this process holds until it ends it, or until its lease is lost. The lease is renewed in the background.
+/// A job that this process holds until it ends it, or until its claim is lost. The claim is renewed in the background.
 /// Dropping the claim before its end is a failure. `Store::close` waits until the claim has ended.
 #[derive(Debug)]
 pub struct Claim {
@@ -84,7 +84,7 @@ impl Claim {
     /// Checks that this process still holds the job.
     ///
     /// # Errors
-    /// `ConditionFailed` once the lease is lost or the claim has ended. Another worker may have the job then.
+    /// `ConditionFailed` once the claim is lost or has ended. Another worker may have the job then.
     pub fn check(&self) -> Result<()> {
         self.guard.check().map_err(|error| error.during("claim"))
     }
@@ -108,7 +108,7 @@ impl Claim {
     /// Deletes the job.
     ///
     /// # Errors
-    /// `InvalidArgument` if the job has ended before. `ConditionFailed` if the lease was lost, so that the job is
+    /// `InvalidArgument` if the job has ended before. `ConditionFailed` if the claim was lost, so that the job is
     /// delivered again. After any other error, the request is repeated in the background.
     pub fn done(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.end("done", Ending::Done, || 0))
