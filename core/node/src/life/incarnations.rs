@@ -12,7 +12,7 @@ use crate::NodeCore;
 use crate::features::capabilities;
 use crate::lifecycle::{Host, LeaveUntil, start};
 use crate::notice;
-use crate::topology::REMOVED_REMEDY;
+use crate::topology::{REMOVED_REMEDY, replicas_name};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::Mutex;
@@ -179,6 +179,8 @@ impl Incarnations {
                 .seeds
                 .extend(known.map(|(_, address)| address.to_string()));
             engine = no_disk(host)?;
+        } else if replicas_name(&settings).is_some() {
+            // A name stays current. With other seeds than the other replicas, this one could create no cluster with them.
         } else if before.joining.was_admitted() || settings.seeds.is_empty() {
             settings.seeds.clone_from(&before.settings.seeds);
         }

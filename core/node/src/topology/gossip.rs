@@ -398,6 +398,10 @@ impl Gossip {
             && topology.membership().is_former(syn.own.number)
         {
             let text = format!("n{} has left the cluster or was removed", syn.own.number);
+            if topology.epoch.era < syn.own.epoch.era {
+                // It has recovered without this node. If both sides gave way, nobody would be left.
+                return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+            }
             return Err(Error::new(ErrorKind::Locked, text).with_detail(Detail::FormerMember));
         }
         self.check_sender(&syn.own, hello)?;

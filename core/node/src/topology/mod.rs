@@ -34,7 +34,7 @@ pub(crate) use joining::{Joining, LOOKUP_TIMEOUT};
 pub(crate) use moves::Moves;
 pub(crate) use paxos::{AcceptorState, Paxos};
 pub(crate) use routing::Routing;
-pub(crate) use seeds::own_address;
+pub(crate) use seeds::{own_address, replicas_name};
 
 pub(crate) use standing::REMOVED_REMEDY;
 pub(crate) use upgrade::{UpgradeTimer, upgrade_note};

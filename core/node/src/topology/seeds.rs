@@ -38,7 +38,7 @@ pub(crate) async fn own_address(
 }
 
 /// The name that lists all replicas, if that is the only seed of an ephemeral node.
-pub(super) fn replicas_name(settings: &Settings) -> Option<&str> {
+pub(crate) fn replicas_name(settings: &Settings) -> Option<&str> {
     let [seed] = settings.seeds.as_slice() else {
         return None;
     };

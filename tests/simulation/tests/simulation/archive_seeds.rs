@@ -172,7 +172,13 @@ async fn take(app: &Deployment, step: Step) {
         Step::Split | Step::Pause | Step::FailLookups | Step::CutOffBucket | Step::AddRival => {
             return disturb(app, step).await;
         }
-        Step::LoseContact => return lose_contact(app).await,
+        Step::LoseContact => {
+            lose_contact(app).await;
+            let has_stayed = app.head().await.generation == generation;
+            return app
+                .require(has_stayed, "the survivor keeps its cluster")
+                .await;
+        }
         Step::CloseAll => close_all(app).await,
         Step::KillAll => kill_all_but(app, 0).await,
         Step::LoseMajority => kill_all_but(app, 1).await,
@@ -229,6 +235,47 @@ fn a_careless_platform_and_a_faulty_bucket_lose_at_most_the_lag() {
     });
     let failed: Vec<_> = failed.into_iter().flatten().collect();
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}
+
+/// The survivor still has the connections with which it has joined, and the others remove it meanwhile.
+#[test]
+fn a_member_that_has_recovered_ignores_its_removal_in_the_earlier_era() {
+    run(13, 1);
+}
+
+#[test]
+fn a_former_member_creates_a_cluster_if_the_one_that_has_admitted_it_dies() {
+    Deployment::run_archived(
+        1,
+        4,
+        |_| {},
+        async |app| {
+            let members = || app.node(0).topology().unwrap().members.len();
+            let deadline = app.env.deadline(SECOND * 600);
+            let until = async |holds: &dyn Fn() -> bool| {
+                while !holds() {
+                    assert!(!deadline.passed());
+                    app.env.sleep(Duration::from_millis(1)).await;
+                }
+            };
+            app.split_off(&[3]);
+            until(&|| members() == 3).await;
+            app.allow_loss_of_lag().await;
+            app.slow_down_bucket(3, SECOND);
+            app.network.heal_all();
+            until(&|| members() == 4).await;
+            app.env.sleep(SECOND / 5).await;
+            assert!(
+                app.node(3).topology().is_none(),
+                "it still sets writes aside"
+            );
+            app.lose(&[0, 1, 2]);
+            app.slow_down_bucket(3, Duration::ZERO);
+            app.add_many(2).await;
+            app.await_generation(2).await;
+            app.settle().await;
+        },
+    );
 }
 
 #[test]
