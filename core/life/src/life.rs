@@ -275,6 +275,17 @@ impl Life {
         matches!(self.stance(), Stance::Claims(needed) if self.claim_wait(&needed) == Some(Wait::Load))
     }
 
+    /// Like `would_recover`, apart from members that no claim names yet. One that keeps crashing is missed for a moment
+    /// each time.
+    #[must_use]
+    pub fn has_standing_claim(&self) -> bool {
+        let (Some(head), Stance::Claims(mut needed)) = (&self.head, self.stance()) else {
+            return false;
+        };
+        needed.retain(|id, _| head.roster.claim_on(id).is_some());
+        self.would_recover() || !needed.is_empty() && self.claim_wait(&needed) == Some(Wait::Load)
+    }
+
     /// Whether this node's claim is about to end. Each upload would spoil an objection that is under way.
     #[must_use]
     pub fn awaits_objections(&self) -> bool {

@@ -214,7 +214,7 @@ impl ArchiveStatus {
 
     pub(super) fn hear(&self, news: ArchiveNews, from: NodeNumber, me: NodeNumber) {
         let at = self.env.now();
-        let is_quicker = !news.would_recover && self.life.look(Life::would_recover);
+        let is_quicker = !news.would_recover && self.life.look(Life::has_standing_claim);
         let can_do_better =
             (news.is_cut_off || is_quicker) && self.life.look(Life::reaches_archive);
         if from < me && !can_do_better {

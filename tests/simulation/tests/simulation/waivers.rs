@@ -745,3 +745,9 @@ fn a_good_replica_gets_ready_beside_five_that_crash_quickly() {
         fails(seed, 5, roll_back_a_release_that_crashes_quickly)
     });
 }
+
+/// The archiver is never away for long enough to be claimed, and never runs for long enough to recover.
+#[test]
+fn a_good_replica_recovers_in_place_of_an_archiver_that_keeps_crashing() {
+    assert!(!fails(61, 5, roll_back_a_release_that_crashes_quickly));
+}
