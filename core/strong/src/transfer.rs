@@ -37,6 +37,17 @@ pub(crate) struct Transfers {
     leader: Arc<Leader>,
 }
 
+/// Ends the pause of a leader, also if its transfer is canceled. Its requests would otherwise spin.
+struct Pause<'a>(&'a Shard);
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        if let Some(leading) = &mut self.0.state.lock().leading {
+            leading.is_paused = false;
+        }
+    }
+}
+
 impl Transfers {
     pub(crate) fn new(
         replicas: &Arc<LocalReplicas>,
@@ -126,6 +137,7 @@ impl Transfers {
     /// requests wait meanwhile, and then go to the next leader. Returns false if that took too long.
     async fn step_down(&self, shard: &Arc<Shard>) -> bool {
         let _electing = shard.electing.lock().await;
+        let _pause = Pause(shard);
         let deadline = self.deps.env.deadline(PAUSE_MAX);
         loop {
             {
@@ -134,10 +146,10 @@ impl Transfers {
                 } = &mut *shard.state.lock();
                 leading.take_if(|leading| leading.is_drained(backlog.position().version));
                 let Some(leading) = leading else { return true };
-                leading.is_paused = !deadline.passed();
-                if !leading.is_paused {
+                if deadline.passed() {
                     return false;
                 }
+                leading.is_paused = true;
                 // A follower may not have acknowledged the updates in early answers yet.
                 self.leader.replicator.notify(shard, leading);
             }

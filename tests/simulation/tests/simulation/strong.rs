@@ -43,6 +43,11 @@ fn strong_buckets_are_linearizable_while_replicas_catch_up() {
 }
 
 #[test]
+fn a_leader_serves_again_if_its_transfer_is_canceled() {
+    assert_eq!(run_with_local_reads(184).violations, []);
+}
+
+#[test]
 fn local_reads_are_linearizable_under_faults() {
     let share = all_seeds_pass(run_with_local_reads, seeds(30, 200));
     assert!(
