@@ -34,6 +34,7 @@ TSC = ["node_modules/.bin/tsc", "--strict", "--module", "nodenext", "--target", 
 ENVIRONMENT = {**os.environ, "NEXT_TELEMETRY_DISABLED": "1", "HOST": "127.0.0.1", "HOSTNAME": "127.0.0.1"}
 #: Time limit in seconds. Longer than any step takes, even on a loaded machine.
 PATIENCE = 600
+GIVEN_PORTS: set[int] = set()
 
 
 def run(folder: Path, *command: object) -> str:
@@ -43,8 +44,13 @@ def run(folder: Path, *command: object) -> str:
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
+    """Never returns a port twice, because its server may start much later."""
+    while True:
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            port = int(server.getsockname()[1])
+        if port not in GIVEN_PORTS:
+            GIVEN_PORTS.add(port)
+            return port
 
 
 def until(holds: Callable[[], object]) -> None:

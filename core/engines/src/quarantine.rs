@@ -42,6 +42,7 @@ pub fn lost_data_batch() -> Batch {
 }
 
 /// A batch that notes new damage. It writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything but a cache.
+/// Next owners do not count, because they copy from this node.
 #[must_use]
 pub fn damage_batch(topology: &Topology, me: NodeNumber) -> Batch {
     let is_alone = |partition| {
@@ -49,7 +50,7 @@ pub fn damage_batch(topology: &Topology, me: NodeNumber) -> Batch {
             .buckets
             .values()
             .filter(|bucket| bucket.max_bytes.is_none())
-            .any(|bucket| *topology.owners(partition, bucket) == [me])
+            .any(|bucket| *topology.replica_set(partition, bucket).present() == [me])
     };
     let mut batch = if topology.partition_ids().any(is_alone) {
         lost_data_batch()
@@ -252,8 +253,28 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use ringkeep_base::ids::{BucketId, CopyNumber};
+    use ringkeep_base::ids::{BucketId, ClusterId, CopyNumber};
+    use ringkeep_ring::{BucketSettings, Member, Replicas, Stage};
     use ringkeep_storage::key::{after, data_key};
+
+    #[test]
+    fn damage_is_a_loss_while_the_only_owner_hands_over() {
+        let bucket = BucketSettings::named("default", Replicas::Count(1));
+        let members = vec![Member::named("a"), Member::named("b")];
+        let before =
+            Topology::found(ClusterId([1; 16]), [1; 16], 1, bucket, members, true).unwrap();
+        let [owner, other] = before.preference(PartitionId(0))[..] else {
+            panic!("there are two members")
+        };
+        let mut moving = before
+            .next()
+            .with_leave(&before.members[&owner].id)
+            .unwrap();
+        moving.moves.insert(PartitionId(0), Stage::Joint);
+        let is_loss = |node| damage_batch(&moving, node).len() > 1;
+        assert!(is_loss(owner));
+        assert!(!is_loss(other));
+    }
 
     #[test]
     fn every_lost_range_is_named_however_many_there_are() {
