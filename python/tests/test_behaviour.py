@@ -30,11 +30,13 @@ def play(flavour: Sync | Aio, case: dict[str, Any], directory: Path) -> None:
         world.tear_down()
 
 
+#: Python cannot express the others. A skip would mean that this machine lacks something.
+PYTHON_CASES = [case for case in CASES if "python" not in case.get("skip", {})]
+
+
 @pytest.mark.parametrize("flavour", [Sync, Aio])
-@pytest.mark.parametrize("case", CASES, ids=[f"{case['file']}-{case['name']}" for case in CASES])
+@pytest.mark.parametrize("case", PYTHON_CASES, ids=[f"{case['file']}-{case['name']}" for case in PYTHON_CASES])
 def test_behaviour(flavour: type[Sync | Aio], case: dict[str, Any], tmp_path: Path) -> None:
-    if "python" in case.get("skip", {}):
-        pytest.skip("a behaviour case does not apply to Python: " + case["skip"]["python"])
     play(flavour(), case, tmp_path)
 
 
