@@ -1,10 +1,8 @@
 'use strict'
-// Next.js loads the modules of an application while it builds them, but in its server only at their first request.
+// Next.js runs the modules of an application while it builds them, and keeps what its pages have read.
 
-const fs = require('node:fs')
 const path = require('node:path')
 const { setTimeout: sleep } = require('node:timers/promises')
-const { inspect } = require('node:util')
 const { invalid } = require('./errors.js')
 const { iterablePromise } = require('./feed.js')
 
@@ -16,7 +14,6 @@ const LASTING = ['RINGKEEP_INVALID_ARGUMENT', 'RINGKEEP_CLOSED', 'RINGKEEP_CANCE
 /** A module may call these while the build loads it, because they return no data. */
 const WITHOUT_DATA = ['put', 'putMany', 'push', 'publish', 'jobs']
 const UNCHANGED = ['constructor', 'queue', 'subscribe', 'events', 'work', 'mirror', 'createBucket', 'alterBucket']
-const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
 
 /** `NEXT_PHASE` is set only after the configuration has been loaded. */
 function isBuild({ NEXT_PHASE }) {
@@ -75,10 +72,8 @@ async function* iterate(promise) {
   yield* await promise
 }
 
-/** No read of the empty store returns or throws, because the application could keep either result for other pages. */
-function refuseUnlessDeferred(name) {
-  // With `cacheComponents`, Next.js leaves unfinished I/O to the request.
-  if (rendering()?.type === 'prerender') return new Promise(() => {})
+/** No read of the empty store returns, throws or stays pending, because a static page could keep any such result. */
+function refuseData(name) {
   if (route() !== undefined || !WITHOUT_DATA.includes(name)) failBuild(name)
 }
 
@@ -132,29 +127,14 @@ function preventPrerendering(variables, Mirror, Bucket, ...others) {
   const classes = [Bucket, ...others]
   if (isBuild(variables) || isServer()) guardMirror(Mirror)
   if (needsEmptyStore(variables)) {
-    intercept(classes, refuseUnlessDeferred)
+    intercept(classes, refuseData)
     Bucket.prototype.mirror = async () => refusingMirror()
   } else if (isBuild(variables) || isServer()) {
     intercept(classes, pauseIfPrerendering)
   }
 }
 
-/** The build is the last moment at which any of our code is sure to run before a deployment. */
-function warnWithoutInstrumentation() {
-  // With `next build DIRECTORY`, the application is elsewhere.
-  if (!fs.existsSync('.next')) return
-  const files = ['.', 'src'].filter((folder) => fs.existsSync(folder)).flatMap((folder) => fs.readdirSync(folder))
-  if (!files.some((file) => file.startsWith('instrumentation.'))) console.warn(`ringkeep: ephemeral replicas of this build would lose their data. ${REMEDY}`)
-}
-
 const isServer = () => process.title.startsWith('next-server')
-
-/** Whether the server still waits for `register` in instrumentation.ts. Older versions only tell whether there is one. */
-function isRegistering() {
-  const globals = loaded('instrumentation-globals.external.js')
-  if (globals?.ensureInstrumentationRegistered) return inspect(globals.ensureInstrumentationRegistered()).includes('<pending>')
-  return loaded(path.join('server', 'instrumentation.js')) !== undefined
-}
 
 /** Next.js keeps the error of a module for good. So its server waits until the store opens. */
 async function patiently(open) {
@@ -169,15 +149,6 @@ async function patiently(open) {
   }
 }
 
-let hasStartedEarly = false
-
-/** Refuses a replica that would pass its probe before it has the data. A deployment could then replace all that have it. */
-function checkEarlyStart() {
-  hasStartedEarly ||= !isServer() || isRegistering()
-  if (hasStartedEarly) return
-  throw invalid(`Next.js has passed its probe before it opened this ephemeral store, so a deployment could lose all data. ${REMEDY}`)
-}
-
 /** At SIGTERM, Next.js exits right after its last request, and has no hook for other work. */
 function delayExit(finish) {
   if (!isServer()) return
@@ -185,4 +156,4 @@ function delayExit(finish) {
   process.exit = (code) => void finish().then(() => exit(code))
 }
 
-module.exports = { checkEarlyStart, delayExit, needsEmptyStore, patiently, preventPrerendering, warnWithoutInstrumentation }
+module.exports = { delayExit, isServer, loaded, needsEmptyStore, patiently, preventPrerendering }

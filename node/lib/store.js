@@ -8,6 +8,7 @@ const { Bucket, INTERNAL } = require('./bucket.js')
 const { bytes, codecOf, typeName } = require('./codec.js')
 const { IoError, invalid } = require('./errors.js')
 const { Mirror } = require('./mirror.js')
+const { openBeforeProbe } = require('./next-probe.js')
 const next = require('./next.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
@@ -155,14 +156,12 @@ async function fromEnv(path, o = {}) {
   // A test may have replaced `process.env` by an object with values of any type.
   const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
   next.preventPrerendering(variables, Mirror, Bucket, Queue, ClusterAdmin)
-  if (next.needsEmptyStore(variables)) {
-    next.warnWithoutInstrumentation()
-    return open()
-  }
-  if (isEphemeral() && !variables.RINGKEEP_CONNECT) next.checkEarlyStart()
+  if (next.needsEmptyStore(variables)) return open()
   if (o.waitForReady !== undefined) variables.RINGKEEP_WAIT_FOR_READY = String(o.waitForReady)
   if (addon.wouldSaveAtClose(directory, variables)) prepare()
-  return next.patiently(() => run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient))
+  const start = () => run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)
+  if (isEphemeral() && !variables.RINGKEEP_CONNECT) return openBeforeProbe(() => next.patiently(start))
+  return next.patiently(start)
 }
 
 function nodeOrClient(_, id) {

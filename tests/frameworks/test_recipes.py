@@ -109,6 +109,9 @@ class Site:
             (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
             (self.folder / name).write_text(FILES[name])
 
+    def configure_next(self, option: str) -> None:
+        (self.folder / "next.config.ts").write_text(FILES["next.config.ts"].replace("{", "{ " + option))
+
     def start(self, command: list[str], **variables: str) -> Server:
         self.servers.append(Server(self.folder, command, variables))
         return self.servers[-1]
@@ -154,8 +157,12 @@ def site(tmp_path: Path, modules: Path) -> Iterator[Site]:
     shutil.rmtree(tmp_path, ignore_errors=True)
 
 
-def test_the_standalone_output_of_next_survives_a_deployment(site: Site) -> None:
+@pytest.mark.parametrize("option", ["", "cacheComponents: true,"])
+def test_the_standalone_output_of_next_survives_a_deployment(site: Site, option: str) -> None:
     site.write(*NEXT_FILES, "app/page.ts")
+    site.configure_next(option)
+    # With `cacheComponents`, Next.js demands a placeholder for each part that waits for its request.
+    (site.folder / "app/loading.js").write_text("export default () => 'loading'")
     (site.folder / "app/layout.js").write_text(LAYOUT)
     run(site.folder, *NEXT, "build")
     assert not (site.folder / "data").exists()
@@ -165,13 +172,35 @@ def test_the_standalone_output_of_next_survives_a_deployment(site: Site) -> None
         assert b"6 visits" in page.read()
 
 
-def test_next_prerenders_nothing_from_the_store_and_refuses_an_ephemeral_store_that_opens_late(site: Site) -> None:
+@pytest.mark.parametrize(
+    ("bundler", "register"),
+    [
+        ("--turbopack", None),
+        ("--webpack", None),
+        ("--turbopack", "export function register() { if (process.env.NEXT_RUNTIME === 'nodejs') void import('./db') }"),
+    ],
+)
+def test_an_ephemeral_replica_of_next_ends_before_its_probe_unless_register_awaits_the_store(
+    site: Site, bundler: str, register: str | None
+) -> None:
+    site.write("next.config.ts", "db.ts", "app/visits/route.ts")
+    if register:
+        (site.folder / "instrumentation.ts").write_text(register)
+    run(site.folder, *NEXT, "build", bundler)
+    for command in (["node", ".next/standalone/server.js"], [*NEXT, "start", "--hostname", "127.0.0.1"]):
+        replica = site.start_replica(command)
+        assert replica.process.wait(PATIENCE) == 1
+        assert "instrumentation.ts" in replica.log.read_text()
+        alone = site.start(command, RINGKEEP_PATH=str(site.folder / f"data{len(site.servers)}"))
+        until(alone.answers)
+        assert alone.visit() == 1
+
+
+def test_next_refuses_a_late_ephemeral_store_that_its_build_has_not_seen(site: Site) -> None:
     site.write(*NEXT_FILES)
-    (site.folder / "instrumentation.ts").write_text("export function register() {}")
-    (site.folder / "next.config.ts").write_text(FILES["next.config.ts"].replace("{", "{ cacheComponents: true,"))
-    (site.folder / "app/route.ts").write_text("import { db } from '../db'\nexport const GET = async () => Response.json(await db.count())")
+    (site.folder / "instrumentation.ts").unlink()
+    (site.folder / "app/visits/route.ts").write_text("export const POST = async () => Response.json(await import('../../db'))")
     run(site.folder, *NEXT, "build")
-    assert not (site.folder / ".next/server/app/index.body").exists()
     server = site.start_replica(["node", ".next/standalone/server.js"])
     until(server.answers)
     with pytest.raises(urllib.error.HTTPError):
@@ -180,15 +209,17 @@ def test_next_prerenders_nothing_from_the_store_and_refuses_an_ephemeral_store_t
 
 
 @pytest.mark.parametrize(
-    "route",
+    ("option", "route"),
     [
-        "export const dynamic = 'force-static'\nexport const GET = async () => Response.json(await db.count().catch(() => 0))",
-        "export const revalidate = 60\nexport const GET = async () => Response.json(await db.count().catch(() => 0))",
-        "const { size } = await db.mirror()\nexport const GET = () => Response.json(size)",
+        ("", "export const dynamic = 'force-static'\nexport const GET = async () => Response.json(await db.count().catch(() => 0))"),
+        ("", "export const revalidate = 60\nexport const GET = async () => Response.json(await db.count().catch(() => 0))"),
+        ("", "const { size } = await db.mirror()\nexport const GET = () => Response.json(size)"),
+        ("cacheComponents: true,", "export const GET = async () => Response.json(await Promise.race([db.count(), 0]))"),
     ],
 )
-def test_next_refuses_to_build_a_page_from_the_empty_store(site: Site, route: str) -> None:
+def test_next_refuses_to_build_a_page_from_the_empty_store(site: Site, option: str, route: str) -> None:
     site.write(*NEXT_FILES)
+    site.configure_next(option)
     (site.folder / "app/route.ts").write_text("import { db } from '../db'\n" + route)
     with pytest.raises(AssertionError, match="the empty store of next build"):
         run(site.folder, *NEXT, "build")
