@@ -1,6 +1,6 @@
 'use strict'
-// The server of Next.js passes its probe once `register` in instrumentation.ts has returned, and loads the other modules
-// only at their first request. An ephemeral replica must have its data by then, or a deployment could replace all that do.
+// A server of Next.js would pass its probe before it has opened the store: it serves files at once, and loads most modules
+// only at their first request. A deployment could then replace all ephemeral replicas that have the data.
 
 const fs = require('node:fs')
 const path = require('node:path')
@@ -9,21 +9,38 @@ const { invalid } = require('./errors.js')
 const { isServer, loaded } = require('./next.js')
 
 const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
-/** A property of `process`, which the check in a built server can read without loading this package. */
-const HAS_OPENED = 'ringkeep.hasOpened'
+/** Names a property of `process`, which is 'waiting' and then 'open'. A built server sets it without loading this package. */
+const STATE = 'ringkeep.probe'
 
-/** Wraps the exports of instrumentation.js. Its text becomes part of the built server, so it can use nothing around it. */
-async function withCheck(exported, hasOpened, remedy) {
-  const own = await exported
-  async function register() {
-    await own.register?.()
-    const { RINGKEEP_EPHEMERAL, RINGKEEP_CONNECT } = process.env
-    const isReplica = /^(1|true|yes)$/i.test(RINGKEEP_EPHEMERAL) && !RINGKEEP_CONNECT && process.title.startsWith('next-server')
-    if (!isReplica || process[Symbol.for(hasOpened)]) return
-    console.error(`ringkeep: this ephemeral replica would pass its probe without its data. ${remedy}`)
-    process.exit(1)
+// The text of the next two functions becomes part of the built server, so they can use nothing around them.
+
+function isEphemeralReplica() {
+  const { RINGKEEP_CONFIG, RINGKEEP_CONNECT, RINGKEEP_EPHEMERAL } = process.env
+  if (RINGKEEP_CONNECT) return false
+  if (RINGKEEP_EPHEMERAL) return /^(1|true|yes)$/i.test(RINGKEEP_EPHEMERAL)
+  if (!RINGKEEP_CONFIG) return false
+  try {
+    return /^\s*["']?ephemeral["']?\s*=\s*true/m.test(require('node:fs').readFileSync(RINGKEEP_CONFIG, 'utf8'))
+  } catch {
+    // `fromEnv` reports this.
+    return false
   }
-  return { ...own, register }
+}
+
+/** Gives all HTTP responses of this process the status 503 until its store is open. */
+function failProbes(stateName, remedy) {
+  const state = Symbol.for(stateName)
+  if (state in process) return
+  process[state] = 'waiting'
+  const { prototype } = require('node:http').ServerResponse
+  const { writeHead } = prototype
+  let hasWarned = false
+  prototype.writeHead = function (status, ...rest) {
+    if (process[state] === 'open') return writeHead.call(this, status, ...rest)
+    if (!hasWarned) console.error(`ringkeep: this ephemeral replica answers with 503 until its store is open. ${remedy}`)
+    hasWarned = true
+    return writeHead.call(this, 503, ...rest)
+  }
 }
 
 /** The page or route that the build is loading, and the folder `server` of its output. */
@@ -43,14 +60,14 @@ function addToTrace(entry, file) {
   fs.writeFileSync(name, JSON.stringify(trace))
 }
 
-/** Lets the built server end at its start if it would pass its probe too early. None of our own code runs by then. */
-function addCheckToBuild() {
+/** A server loads its instrumentation.js before its first response, even if the application has none. */
+function guardBuiltServer() {
   const entry = findEntry()
   if (entry === undefined) return
   const instrumentation = path.join(entry.server, 'instrumentation.js')
-  const check = `\n;module.exports = (${withCheck})(module.exports, ${JSON.stringify(HAS_OPENED)}, ${JSON.stringify(REMEDY)})\n`
-  if (fs.existsSync(instrumentation) && fs.readFileSync(instrumentation, 'utf8').includes(check)) return
-  fs.appendFileSync(instrumentation, check)
+  const guard = `\n;if ((${isEphemeralReplica})()) (${failProbes})(${JSON.stringify(STATE)}, ${JSON.stringify(REMEDY)})\n`
+  if (fs.existsSync(instrumentation) && fs.readFileSync(instrumentation, 'utf8').includes(guard)) return
+  fs.appendFileSync(instrumentation, guard)
   addToTrace(entry.file, instrumentation)
 }
 
@@ -61,17 +78,24 @@ function isRegistering() {
   return loaded(path.join('server', 'instrumentation.js')) !== undefined
 }
 
-/** Opens an ephemeral store. A server lacks the check above if its build has never loaded this package. */
-async function openBeforeProbe(open) {
-  if (!isServer()) return open()
-  if (!process[Symbol.for(HAS_OPENED)] && !isRegistering()) {
+/** A server lacks the guard if its build has never loaded this package. */
+function guardRunningServer() {
+  if (Symbol.for(STATE) in process) return
+  if (!isRegistering()) {
     throw invalid(`Next.js has passed its probe before it opened this ephemeral store, so a deployment could lose all data. ${REMEDY}`)
   }
+  failProbes(STATE, REMEDY)
+}
+
+/** Opens the store, and then lets the probes pass. A custom server may do so before it starts Next.js. */
+async function openBeforeProbe(open) {
+  if (!isEphemeralReplica()) return open()
+  if (isServer()) guardRunningServer()
   const store = await open()
-  process[Symbol.for(HAS_OPENED)] = true
+  process[Symbol.for(STATE)] = 'open'
   return store
 }
 
-if (process.env.NEXT_PHASE === 'phase-production-build') addCheckToBuild()
+if (process.env.NEXT_PHASE === 'phase-production-build') guardBuiltServer()
 
 module.exports = { openBeforeProbe }

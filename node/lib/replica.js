@@ -82,10 +82,10 @@ function stopWorkers(signal) {
 }
 
 // The primary of a cluster usually loads this package, but opens no store.
-const isEphemeral = () => ['1', 'true', 'yes'].includes(String(process.env.RINGKEEP_EPHEMERAL).toLowerCase())
+const isEphemeral = ['1', 'true', 'yes'].includes(String(process.env.RINGKEEP_EPHEMERAL).toLowerCase())
 const hasArchive = !['', 'none'].includes(process.env.RINGKEEP_ARCHIVE ?? '')
-if (isEphemeral() || hasArchive || process.env.RINGKEEP_CONFIG || process.env.RINGKEEP_CONNECT) {
+if (isEphemeral || hasArchive || process.env.RINGKEEP_CONFIG || process.env.RINGKEEP_CONNECT) {
   require('node:cluster').once('fork', prepare)
 }
 
-module.exports = { isEphemeral, prepare, replicas }
+module.exports = { prepare, replicas }

@@ -13,7 +13,7 @@ const next = require('./next.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
 const { Queue } = require('./queue.js')
-const { isEphemeral, prepare, replicas } = require('./replica.js')
+const { prepare, replicas } = require('./replica.js')
 const { asyncDispose } = require('./strong.js')
 
 const DEFAULT_BUCKET = 'default'
@@ -160,8 +160,7 @@ async function fromEnv(path, o = {}) {
   if (o.waitForReady !== undefined) variables.RINGKEEP_WAIT_FOR_READY = String(o.waitForReady)
   if (addon.wouldSaveAtClose(directory, variables)) prepare()
   const start = () => run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)
-  if (isEphemeral() && !variables.RINGKEEP_CONNECT) return openBeforeProbe(() => next.patiently(start))
-  return next.patiently(start)
+  return openBeforeProbe(() => next.patiently(start))
 }
 
 function nodeOrClient(_, id) {

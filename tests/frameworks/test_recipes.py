@@ -19,15 +19,21 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 import pytest
 import ringkeep
 
+T = TypeVar("T")
+
 HERE = Path(__file__).resolve().parent
 TOP = HERE.parents[1]
 GUIDE = (TOP / "docs/guides/frameworks.md").read_text()
-FILES = dict(re.findall(r"^```(?:ts|py)\n(?://|#) (\S+)\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL))
-NEXT_FILES = ["next.config.ts", "db.ts", "instrumentation.ts", "app/visits/route.ts"]
+FILES = dict(re.findall(r"^```(?:tsx?|py)\n(?://|#) (\S+)\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL))
+LAZY_FILES = ["next.config.ts", "db.ts", "app/visits/route.ts"]
+NEXT_FILES = [*LAZY_FILES, "instrumentation.ts"]
+CUSTOM_SERVER = """const app = require('next')({ dev: false })
+app.prepare().then(() => require('node:http').createServer(app.getRequestHandler()).listen(process.env.PORT, process.env.HOST))"""
 NEXT = ["node", "node_modules/next/dist/bin/next"]
 LAYOUT = "export default ({ children }) => <html><body>{children}</body></html>"
 TSC = ["node_modules/.bin/tsc", "--strict", "--module", "nodenext", "--target", "es2022", "--skipLibCheck"]
@@ -53,11 +59,12 @@ def free_port() -> int:
             return port
 
 
-def until(holds: Callable[[], object]) -> None:
+def until(look: Callable[[], T | None]) -> T:
     deadline = time.monotonic() + PATIENCE
-    while not holds():
+    while not (seen := look()):
         assert time.monotonic() < deadline
         time.sleep(0.2)
+    return seen
 
 
 @pytest.fixture(scope="session")
@@ -80,14 +87,22 @@ class Server:
         with self.log.open("w") as log:
             self.process = subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log, start_new_session=True)
 
-    def answers(self) -> bool:
-        """A probe of a page that does not use the store."""
+    def probe(self) -> int | None:
+        """The status of a page that does not use the store, if the server answers."""
         assert self.process.poll() is None
         try:
-            urllib.request.urlopen(f"http://127.0.0.1:{self.port}/health", timeout=10).close()
-        except OSError as error:
-            return isinstance(error, urllib.error.HTTPError) and error.code == 404
-        return True
+            with urllib.request.urlopen(f"http://127.0.0.1:{self.port}/health", timeout=10) as answer:
+                return int(answer.status)
+        except urllib.error.HTTPError as error:
+            return error.code
+        except OSError:
+            return None
+
+    def answers(self) -> bool:
+        return self.probe() in (200, 404)
+
+    def first_status(self) -> int:
+        return until(self.probe)
 
     def visit(self) -> int:
         request = urllib.request.Request(f"http://127.0.0.1:{self.port}/visits", method="POST")
@@ -116,16 +131,16 @@ class Site:
         self.servers.append(Server(self.folder, command, variables))
         return self.servers[-1]
 
-    def start_replica(self, command: list[str]) -> Server:
-        return self.start(
-            command,
-            RINGKEEP_SEEDS=",".join(self.seeds),
-            RINGKEEP_LISTEN=self.seeds[len(self.servers) % 4],
-            RINGKEEP_SECRET=self.secret,
-            RINGKEEP_EPHEMERAL="true",
-            RINGKEEP_ARCHIVE="none",
-            RINGKEEP_PATH=str(self.folder / f"data{len(self.servers)}"),
-        )
+    def start_replica(self, command: list[str], **changes: str) -> Server:
+        variables = {
+            "RINGKEEP_SEEDS": ",".join(self.seeds),
+            "RINGKEEP_LISTEN": self.seeds[len(self.servers) % 4],
+            "RINGKEEP_SECRET": self.secret,
+            "RINGKEEP_EPHEMERAL": "true",
+            "RINGKEEP_ARCHIVE": "none",
+            "RINGKEEP_PATH": str(self.folder / f"data{len(self.servers)}"),
+        }
+        return self.start(command, **variables | changes)
 
     def deploy(self, command: list[str]) -> None:
         """Replaces three replicas. The new ones get no request before the last old one is gone."""
@@ -159,10 +174,8 @@ def site(tmp_path: Path, modules: Path) -> Iterator[Site]:
 
 @pytest.mark.parametrize("option", ["", "cacheComponents: true,"])
 def test_the_standalone_output_of_next_survives_a_deployment(site: Site, option: str) -> None:
-    site.write(*NEXT_FILES, "app/page.ts")
+    site.write(*NEXT_FILES, "app/page.tsx")
     site.configure_next(option)
-    # With `cacheComponents`, Next.js demands a placeholder for each part that waits for its request.
-    (site.folder / "app/loading.js").write_text("export default () => 'loading'")
     (site.folder / "app/layout.js").write_text(LAYOUT)
     run(site.folder, *NEXT, "build")
     assert not (site.folder / "data").exists()
@@ -172,33 +185,30 @@ def test_the_standalone_output_of_next_survives_a_deployment(site: Site, option:
         assert b"6 visits" in page.read()
 
 
-@pytest.mark.parametrize(
-    ("bundler", "register"),
-    [
-        ("--turbopack", None),
-        ("--webpack", None),
-        ("--turbopack", "export function register() { if (process.env.NEXT_RUNTIME === 'nodejs') void import('./db') }"),
-    ],
-)
-def test_an_ephemeral_replica_of_next_ends_before_its_probe_unless_register_awaits_the_store(
-    site: Site, bundler: str, register: str | None
-) -> None:
-    site.write("next.config.ts", "db.ts", "app/visits/route.ts")
-    if register:
-        (site.folder / "instrumentation.ts").write_text(register)
+@pytest.mark.parametrize(("bundler", "files"), [("--turbopack", NEXT_FILES), ("--turbopack", LAZY_FILES), ("--webpack", LAZY_FILES)])
+def test_an_ephemeral_replica_of_next_passes_no_probe_before_its_store_is_open(site: Site, bundler: str, files: list[str]) -> None:
+    site.write(*files)
+    (site.folder / "custom.js").write_text(CUSTOM_SERVER)
+    (site.folder / "public").mkdir()
+    (site.folder / "public/health").write_text("ok")
     run(site.folder, *NEXT, "build", bundler)
-    for command in (["node", ".next/standalone/server.js"], [*NEXT, "start", "--hostname", "127.0.0.1"]):
-        replica = site.start_replica(command)
-        assert replica.process.wait(PATIENCE) == 1
-        assert "instrumentation.ts" in replica.log.read_text()
+    shutil.copytree(site.folder / "public", site.folder / ".next/standalone/public")
+    (site.folder / "ephemeral.toml").write_text("ephemeral = true")
+    for command in (["node", ".next/standalone/server.js"], [*NEXT, "start", "--hostname", "127.0.0.1"], ["node", "custom.js"]):
+        for variables in ({}, {"RINGKEEP_EPHEMERAL": "", "RINGKEEP_CONFIG": str(site.folder / "ephemeral.toml")}):
+            # One replica cannot create the cluster.
+            replica = site.start_replica(command, **variables)
+            assert replica.first_status() == 503
+            assert "instrumentation.ts" in replica.log.read_text()
+            replica.process.kill()
+            replica.process.wait()
         alone = site.start(command, RINGKEEP_PATH=str(site.folder / f"data{len(site.servers)}"))
-        until(alone.answers)
+        assert alone.first_status() == 200
         assert alone.visit() == 1
 
 
 def test_next_refuses_a_late_ephemeral_store_that_its_build_has_not_seen(site: Site) -> None:
-    site.write(*NEXT_FILES)
-    (site.folder / "instrumentation.ts").unlink()
+    site.write(*LAZY_FILES)
     (site.folder / "app/visits/route.ts").write_text("export const POST = async () => Response.json(await import('../../db'))")
     run(site.folder, *NEXT, "build")
     server = site.start_replica(["node", ".next/standalone/server.js"])
