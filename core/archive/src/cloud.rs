@@ -7,6 +7,7 @@ mod failure;
 mod http;
 #[cfg(test)]
 mod server_tests;
+mod service;
 #[cfg(test)]
 mod tests;
 

@@ -116,15 +116,3 @@ impl Decoder {
 fn ends_early() -> Error {
     Error::corrupt("it ends within a field")
 }
-
-/// The error for an object whose content is wrong.
-pub(crate) fn damaged(name: &str, reason: &str) -> Error {
-    let otherwise = if name == crate::envelope::HEAD {
-        "copy the last object in history/ to its place"
-    } else {
-        "restore an earlier point"
-    };
-    Error::corrupt(format!(
-        "the object {name} of the archive is damaged: {reason}. Put back a good copy of it, or {otherwise}"
-    ))
-}

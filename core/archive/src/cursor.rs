@@ -9,7 +9,8 @@ use ringkeep_base::buffer;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use crate::codec::{Decoder, damaged};
+use crate::codec::Decoder;
+use crate::envelope::damaged;
 use crate::requests::Requests;
 use crate::seal::{Cipher, DataKey};
 use crate::segment::{

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
-use crate::codec::{Decoder, Encode, damaged};
+use crate::codec::{Decoder, Encode};
 use crate::seal::{Cipher, DataKey, compress, decompress};
 use crate::{Head, layout};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -135,4 +135,16 @@ impl Envelope {
         layout::decode(plain.into(), key, self.version)
             .map_err(|error| damaged(name, error.message()))
     }
+}
+
+/// The error for an object whose content is wrong.
+pub(crate) fn damaged(name: &str, reason: &str) -> Error {
+    let otherwise = if name == HEAD {
+        "copy the last object in history/ to its place"
+    } else {
+        "restore an earlier point"
+    };
+    Error::corrupt(format!(
+        "the object {name} of the archive is damaged: {reason}. Put back a good copy of it, or {otherwise}"
+    ))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 
-use crate::codec::damaged;
+use crate::envelope::damaged;
 use crate::envelope::open_copy;
 use crate::ledger::DAY_MS;
 use crate::probe::{SCRATCH, scratch_ms};

@@ -7,6 +7,7 @@ pub mod chain;
 pub mod clocks;
 pub mod consensus;
 pub mod detector;
+mod fanout;
 pub mod gossip;
 pub mod members;
 mod news;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::detector::{Detector, Evidence};
-use super::gossip::{FANOUT, digests_max, heard_every};
+use super::fanout::{FANOUT, digests_max, heard_every};
 use super::members::{MemberStateChange, Members};
 use super::verdict;
 use ringkeep_base::ids::NodeNumber;

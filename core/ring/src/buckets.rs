@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::next_epoch::NextEpoch;
 use ringkeep_base::{BucketId, Error, ErrorKind, PartitionId, Result};
 
-use super::bucket::{BucketSettings, Kind, Replicas};
+use super::bucket::{BucketSettings, Kind};
+use super::replicas::Replicas;
 use super::topology::Topology;
 
 /// Maximum number of buckets. Every topology contains all of them.

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use ringkeep_base::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use super::bucket::Replicas;
+use super::replicas::Replicas;
 
 /// The number of copies with which a majority survives a failure.
 pub const COPIES_MIN: usize = 3;
@@ -238,7 +238,7 @@ pub fn level_of(need: RequestedLevel, bucket: Level) -> Result<Level> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bucket::REPLICAS_MAX;
+    use crate::replicas::REPLICAS_MAX;
 
     #[test]
     fn levels_survive_conversion_to_names_and_codes() {

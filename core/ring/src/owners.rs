@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
-use super::bucket::{BucketSettings, Replicas};
+use super::bucket::BucketSettings;
 use super::level::majority;
 use super::moves::{Departure, Stage};
 use super::placement::Placement;
 use super::preference::Nodes;
+use super::replicas::Replicas;
 use super::topology::Topology;
 use ringkeep_base::{Epoch, Error, ErrorKind, NodeNumber, PartitionId, Result};
 

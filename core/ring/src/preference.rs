@@ -5,8 +5,8 @@ use smallvec::SmallVec;
 
 use ringkeep_base::{NodeNumber, PartitionId};
 
-use super::bucket::Replicas;
 use super::placement::Placement;
+use super::replicas::Replicas;
 
 /// Nodes of a partition in preference order.
 pub type Nodes = SmallVec<[NodeNumber; 8]>;

@@ -15,11 +15,12 @@ use ringkeep_base::{
     BucketId, ClusterId, CollectMap, Epoch, Error, NodeNumber, PartitionId, Result,
 };
 
-use super::bucket::{BucketSettings, validate_data_centre};
+use super::bucket::BucketSettings;
 use super::hash::{PARTITIONS_MAX, partition, tag, token};
 use super::location::Location;
 use super::moves::{Departure, Stage};
 use super::placement::{POSITIONS_MAX, Placement, place};
+use super::replicas::validate_data_centre;
 use super::shard::ShardId;
 use super::voters::{self, VOTERS_MAX};
 

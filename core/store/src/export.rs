@@ -9,7 +9,6 @@ use std::fmt;
 use std::io::{self, BufRead, BufWriter, Read, Write};
 
 use super::batches::run_each;
-use crate::backup::majority;
 use base64::Engine;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
@@ -28,7 +27,7 @@ use super::options::{Ttl, WriteOptions};
 use crate::batches::Many;
 use crate::bucket::Resolved;
 use crate::many;
-use crate::options::{TimeLimit, expiry};
+use crate::options::{TimeLimit, expiry, from_majority};
 use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_commands::collections::is_collection;
@@ -121,7 +120,7 @@ impl Bucket {
         let fault = |error| Error::io("export", error);
         let kind = self.resolve_or_wait(self.deadline(None)?).await?.kind;
         let options = ScanOptions {
-            read: majority(kind),
+            read: from_majority(kind),
             ..ScanOptions::default()
         };
         let mut scan = self.scan(options).with_collections();

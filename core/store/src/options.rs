@@ -11,7 +11,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::TIMEOUT_MS_MAX;
 use ringkeep_commands::Expiry;
-use ringkeep_ring::{Consistency, Level};
+use ringkeep_ring::{Consistency, Kind, Level};
 
 /// Options of a read.
 #[derive(Clone, Debug, Default)]
@@ -228,6 +228,18 @@ pub(crate) fn check_timeout(timeout: Duration) -> Result<Duration> {
         )));
     }
     Ok(timeout)
+}
+
+/// The options that read from a majority of the owners, whatever the bucket's default is.
+pub(crate) fn from_majority(kind: Kind) -> ReadOptions {
+    match kind {
+        Kind::Strong => ReadOptions::default(),
+        Kind::Eventual => ReadOptions {
+            consistency: Some(Consistency::Quorum),
+            sloppy: Some(false),
+            ..ReadOptions::default()
+        },
+    }
 }
 
 #[cfg(test)]

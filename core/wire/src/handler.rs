@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::connection::Connection;
-use super::grant::{Grant, Token};
+use super::grant::Grant;
 use super::hello::Hello;
 use super::request::Request;
 use super::response::Response;
+use super::token::Token;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;

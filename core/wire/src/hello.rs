@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes};
 
 use super::codec::{Reader, clipped, put_epoch, put_short_bytes};
 use super::frame::HEADER_BYTES;
-use super::grant::Token;
+use super::token::Token;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, Time};
 use ringkeep_base::settings::CLUSTER_NAME_BYTES_MAX;

@@ -2,9 +2,10 @@
 //! connection. Tokens are looked up again whenever they change, because they can be revoked.
 
 use super::frame::Kind;
-use super::grant::{Grant, Token};
+use super::grant::Grant;
 use super::handler::Handler;
 use super::request::Request;
+use super::token::Token;
 use ringkeep_base::error::Result;
 
 /// The current access rights of a peer.

@@ -12,8 +12,9 @@ use std::time::Duration;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
-use super::grant::{Grant, Token};
+use super::grant::Grant;
 use super::principal::principal_id;
+use super::token::Token;
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};

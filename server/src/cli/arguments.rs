@@ -14,6 +14,7 @@ use super::duration;
 use super::keys::{Append, Delete, Export, Get, Import, Incr, Put, Scan, Watch};
 use super::lock::Lock;
 use super::queues::Queues;
+use super::tasks::{Alter, Leave, Remove};
 
 /// Lets an empty variable count as not set.
 pub(super) fn without_empty_variables(command: clap::Command) -> clap::Command {
@@ -337,49 +338,6 @@ pub(super) struct Repair {
     pub(super) bucket: Option<String>,
     #[command(flatten)]
     pub(super) client: ClientOptions,
-}
-
-#[derive(Args, Debug)]
-pub(super) struct Alter {
-    /// Member id, as shown by `status`.
-    pub(super) id: String,
-    /// Relative capacity: a member with 2 gets twice as much data as one with 1, the default.
-    #[arg(long, value_name = "NUMBER", required_unless_present = "location")]
-    pub(super) capacity: Option<f64>,
-    /// New location: cloud/region/zone. If the data centre changes, the member's data moves too.
-    #[arg(long, value_name = "PATH")]
-    pub(super) location: Option<String>,
-    #[command(flatten)]
-    pub(super) client: ClientOptions,
-}
-
-#[derive(Args, Debug)]
-pub(super) struct Member {
-    /// Member id, as shown by `status`.
-    pub(super) id: String,
-    #[command(flatten)]
-    pub(super) client: ClientOptions,
-}
-
-#[derive(Args, Debug)]
-pub(super) struct Leave {
-    /// Member id, as shown by `status`. Without it, the ephemeral node in --path leaves.
-    #[arg(required_unless_present = "path")]
-    pub(super) id: Option<String>,
-    #[command(flatten)]
-    pub(super) client: ClientOptions,
-}
-
-#[derive(Args, Debug)]
-pub(super) struct Remove {
-    #[command(flatten)]
-    pub(super) member: Member,
-    /// Remove the member even if it is up or if data is lost.
-    #[arg(long)]
-    pub(super) force: bool,
-    /// Do not ask after showing the plan.
-    #[arg(short, long)]
-    pub(super) yes: bool,
 }
 
 #[derive(Args, Debug)]

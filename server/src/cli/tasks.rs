@@ -3,18 +3,62 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use clap::Args;
 use ringkeep::{Client, Env, Error, ErrorKind, Settings};
 use ringkeep_base::Deadline;
 use ringkeep_ring::Location;
 use ringkeep_store::{AdminOperation, Task, driver_of};
 use serde_json::json;
 
-use super::arguments::{Alter, Leave, Remove};
+use super::options::ClientOptions;
 use super::outcome::Outcome;
 use super::output::{Output, Progress, complain, printable};
 
 /// Polling interval for progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Args, Debug)]
+pub(super) struct Alter {
+    /// Member id, as shown by `status`.
+    pub(super) id: String,
+    /// Relative capacity: a member with 2 gets twice as much data as one with 1, the default.
+    #[arg(long, value_name = "NUMBER", required_unless_present = "location")]
+    pub(super) capacity: Option<f64>,
+    /// New location: cloud/region/zone. If the data centre changes, the member's data moves too.
+    #[arg(long, value_name = "PATH")]
+    pub(super) location: Option<String>,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Member {
+    /// Member id, as shown by `status`.
+    pub(super) id: String,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Leave {
+    /// Member id, as shown by `status`. Without it, the ephemeral node in --path leaves.
+    #[arg(required_unless_present = "path")]
+    pub(super) id: Option<String>,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Remove {
+    #[command(flatten)]
+    pub(super) member: Member,
+    /// Remove the member even if it is up or if data is lost.
+    #[arg(long)]
+    pub(super) force: bool,
+    /// Do not ask after showing the plan.
+    #[arg(short, long)]
+    pub(super) yes: bool,
+}
 
 /// Limits how long a command follows an operation.
 struct WaitLimit(Option<Deadline>);

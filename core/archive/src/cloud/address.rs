@@ -19,6 +19,7 @@ use url::Url;
 use super::credentials::lasting;
 use super::failure::shorten;
 use super::http::Connector;
+use super::service::Service;
 use ringkeep_base::error::{Error, Result};
 
 /// These attempts hide a closed connection or a single status 500. `Archive` repeats whole requests.
@@ -42,50 +43,6 @@ const AWS_CREDENTIALS: [&str; 4] = [
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     "AWS_CONTAINER_CREDENTIALS_FULL_URI",
 ];
-
-/// The protocol of a server.
-#[derive(Clone, Copy)]
-pub(super) enum Service {
-    S3,
-    Google,
-    Azure,
-}
-
-impl Service {
-    fn scheme(self) -> &'static str {
-        match self {
-            Self::S3 => "s3",
-            Self::Google => "gs",
-            Self::Azure => "az",
-        }
-    }
-
-    /// The options that a URL may have.
-    fn options(self) -> &'static [&'static str] {
-        match self {
-            Self::S3 => &["endpoint", "region"],
-            Self::Google => &["endpoint"],
-            Self::Azure => &["account", "endpoint"],
-        }
-    }
-
-    fn reads_variable(self, name: &str) -> bool {
-        match self {
-            Self::S3 => name.starts_with("AWS_"),
-            Self::Google => name.starts_with("GOOGLE_"),
-            Self::Azure => name.starts_with("AZURE_") || name == "IDENTITY_ENDPOINT",
-        }
-    }
-
-    /// The variables with the simplest credentials.
-    pub(super) fn credentials(self) -> &'static str {
-        match self {
-            Self::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-            Self::Google => "GOOGLE_APPLICATION_CREDENTIALS",
-            Self::Azure => "AZURE_STORAGE_ACCOUNT_KEY",
-        }
-    }
-}
 
 /// Environment variables by their names.
 pub(super) struct Variables(pub(super) BTreeMap<String, String>);

@@ -7,7 +7,7 @@ use std::iter::successors;
 
 use object_store::client::{HttpError, HttpErrorKind};
 
-use super::address::Service;
+use super::service::Service;
 use ringkeep_base::error::ErrorKind;
 
 const TEXT_CHARS_MAX: usize = 200;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::limits::Limits;
-use super::mint::Refusal;
+use super::refusal::Refusal;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::Result;
 use ringkeep_base::hlc::Hlc;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::copies::{CopyId, CopyRole};
-use super::mint::Refusal;
+use super::refusal::Refusal;
 use super::store::{Replica, Target};
 use ringkeep_base::Env;
 use ringkeep_base::error::Result;

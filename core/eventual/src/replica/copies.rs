@@ -237,9 +237,9 @@ impl Copies {
     pub(super) fn get_or_start(
         &self,
         partition: PartitionId,
-        number: impl FnOnce() -> Result<CopyNumber, super::mint::Refusal>,
+        number: impl FnOnce() -> Result<CopyNumber, super::refusal::Refusal>,
         engine: &dyn Engine,
-    ) -> Result<CopyState, super::mint::Refusal> {
+    ) -> Result<CopyState, super::refusal::Refusal> {
         if let Some(state) = self.get(partition) {
             return Ok(state);
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 use super::copies::{CopyEntry, CopyState, end, entries, store, stray};
-use super::mint::Refusal;
+use super::refusal::Refusal;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{CopyNumber, NodeNumber, PartitionId};
 use ringkeep_base::sync::{Mutex, RwLock, RwLockReadGuard};

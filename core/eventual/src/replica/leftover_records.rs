@@ -5,8 +5,8 @@
 use bytes::Bytes;
 
 use super::copies::{CopyId, CopyState};
-use super::mint::Refusal;
 use super::page::PageQuery;
+use super::refusal::Refusal;
 use super::store::{Replica, Target};
 use ringkeep_base::ids::{Actor, BucketId, PartitionId};
 use ringkeep_causality::decode;

@@ -2,7 +2,7 @@
 //! number, and does not count in reads until it was compared with its other owners.
 
 use super::copies::CopyState;
-use super::mint::Refusal;
+use super::refusal::Refusal;
 use super::store::Replica;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{CopyNumber, PartitionId};

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join};
 
-use crate::archive::recovery::is_verdict_pending;
 use ringkeep_peers::TransactRequest;
 use ringkeep_store::load_archived;
 use ringkeep_strong::ShardLoad;
@@ -15,7 +14,7 @@ use ringkeep_strong::ShardLoad;
 use super::head::HeadWriter;
 use super::loader::Loader;
 use super::status::SLOW_LINK_ADVICE;
-use super::verdict::{new_loads, overtaken_loads};
+use super::verdict::{is_verdict_pending, new_loads, overtaken_loads};
 use super::{eventual, strong};
 use crate::administration::version_floor;
 use crate::notice;

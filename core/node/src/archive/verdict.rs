@@ -4,9 +4,18 @@ use std::collections::BTreeSet;
 
 use ringkeep_archive::Head;
 use ringkeep_base::{NodeNumber, Result};
+use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::control::decode_topology;
+
+use crate::NodeCore;
+
+/// Whether this member's topology lacks the recovery that a head has decided on.
+pub(crate) fn is_verdict_pending(core: &NodeCore, head: &Head) -> bool {
+    let topology = core.topology.current();
+    topology.is_some_and(|own| own.cluster == head.roster.cluster && is_pending(&own, head))
+}
 
 pub(super) fn is_pending(topology: &Topology, head: &Head) -> bool {
     let is_awaited = |shard: &ShardId| topology.loads().awaits_load(*shard);

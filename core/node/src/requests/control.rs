@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::inquiry::answer_inquiry;
-use super::service::closed;
+use super::responses::closed;
 use crate::archive::is_permanent;
 use crate::{NodeCore, archive};
 use ringkeep_base::error::{Error, ErrorKind, Result};

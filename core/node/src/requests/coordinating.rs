@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tracing::{Instrument, Span};
 
+use super::responses::{closed, scan_response};
 use super::scans::scan_strong;
-use super::service::{closed, scan_response};
 use crate::NodeCore;
 use crate::health::{Operation, Served};
 use ringkeep_base::env::{BoxFuture, Deadline};

@@ -13,6 +13,7 @@ mod control;
 mod coordinating;
 mod feeds;
 mod inquiry;
+mod responses;
 mod scans;
 mod service;
 mod strong;

@@ -6,24 +6,21 @@ use std::sync::{Arc, Weak};
 use super::control::answer_control;
 use super::coordinating::{coordinate_read, coordinate_scan, take_write};
 use super::feeds::answer_feed;
+use super::responses::{boxed, closed};
 use super::strong::{answer_batch, answer_strong, confirm, follow};
 use ringkeep_base::ids::Epoch;
 use ringkeep_wire::Handled;
 use ringkeep_wire::strong::Transact;
-use tracing::{Instrument, Span, debug_span};
+use tracing::{Span, debug_span};
 
 use crate::NodeCore;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_base::quota::Pool;
-use ringkeep_causality::encoding;
-use ringkeep_engines::PAGE_BYTES_MAX;
 use ringkeep_eventual::service::ReplicaService;
-use ringkeep_peers::Scanned;
 use ringkeep_peers::TopologySource;
-use ringkeep_ring::Topology;
-use ringkeep_wire::{Connection, Grant, Handler, Hello, PageItem, Request, Response, Role, Token};
+use ringkeep_wire::{Connection, Grant, Handler, Hello, Request, Response, Role, Token};
 
 /// Handles the requests of connections. The weak reference keeps no closed node alive.
 pub(crate) struct Service {
@@ -131,18 +128,6 @@ impl Handler for Service {
     }
 }
 
-/// Boxes the future of a request. Without a span, it is small enough for the allocator's fast path.
-pub(super) fn boxed(
-    answer: impl Future<Output = Response> + Send + 'static,
-    span: Span,
-) -> Handled {
-    if span.is_disabled() {
-        Handled::later(answer)
-    } else {
-        Handled::later(answer.instrument(span))
-    }
-}
-
 /// The tracing span of a request that belongs to a caller's operation.
 fn span_of(request: &mut Request, peer: &Connection) -> Span {
     let kind = request.kind();
@@ -153,10 +138,6 @@ fn span_of(request: &mut Request, peer: &Connection) -> Span {
         return Span::none();
     }
     debug_span!("answer", %trace, ?kind, from = peer.remote())
-}
-
-pub(super) fn closed() -> Error {
-    Error::new(ErrorKind::Closed, "the node is closed")
 }
 
 impl NodeCore {
@@ -317,44 +298,4 @@ impl NodeCore {
         self.env
             .deadline(std::time::Duration::from_millis(timeout_ms.into()))
     }
-}
-
-/// Builds the response to a scan. Items that do not fit into a frame follow on the next page.
-pub(super) fn scan_response(
-    topology: &Topology,
-    bucket: BucketId,
-    page: Scanned,
-) -> Result<Response> {
-    let page = match page {
-        Scanned::Eventual(page) => page,
-        Scanned::Strong(listed) => {
-            return Ok(Response::Listed(listed.truncated(PAGE_BYTES_MAX as usize)));
-        }
-    };
-    let mut bytes = 0;
-    let mut more = page.more;
-    let mut items = Vec::with_capacity(page.items.len());
-    for (key, record) in page.items {
-        let length = encoding::encoded_len(&record);
-        if bytes + length > PAGE_BYTES_MAX as usize && !items.is_empty() {
-            more = true;
-            break;
-        }
-
-        let content = encoding::encode(&record);
-        bytes += key.len() + length;
-        let partition = topology.partition_of(bucket, &key);
-        items.push(PageItem {
-            bucket,
-            partition,
-            key,
-            content,
-        });
-    }
-    Ok(Response::Page {
-        items,
-        more,
-        counts: true,
-        now: page.now,
-    })
 }

@@ -13,7 +13,7 @@ use ringkeep_wire::Hello;
 use smallvec::smallvec;
 use tracing::Span;
 
-use super::service::boxed;
+use super::responses::boxed;
 use crate::NodeCore;
 use crate::health::{Operation, Served};
 use crate::lifecycle::OperationGuard;

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::tree::Tree;
 use super::{OWNERS_FIRST, OWNERS_MAX, Placement, counted, least, place};
-use crate::bucket::Replicas;
+use crate::replicas::Replicas;
 use crate::{Location, Member};
 use ringkeep_base::{NodeNumber, PartitionId};
 

@@ -9,13 +9,12 @@ use std::sync::atomic::Ordering;
 
 use super::ranges::Ranges;
 use super::runs::{Item, Runs};
+use super::seeks::RUNS;
 use super::sstable::{Hashed, Sstable, TableFiles};
 use super::view::{LEVELS, Run, View, bytes_of, overlapping, range, table_for, without};
 use crate::key::{ENGINE, after};
 use ringkeep_base::error::Result;
 
-/// Runs in level 0 at which they are merged. The first level below has room for as many tables.
-pub(super) const RUNS: usize = 4;
 /// The most runs of level 0 in one step. Each needs a file descriptor, so a step with all of them might never succeed.
 const MERGED_RUNS_MAX: usize = 16;
 /// The ratio between the sizes of two levels.

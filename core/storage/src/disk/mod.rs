@@ -315,7 +315,7 @@ impl Engine for DiskEngine {
         let view = self.shared.tables.view();
         let spare_bytes = self.shared.log.reserve.spare_bytes();
         let mut level_0_bytes = view.level_0_bytes();
-        if view.runs < compaction::RUNS {
+        if view.runs < seeks::RUNS {
             // No merge is due. Only further writes cause one, so they must not wait for it.
             level_0_bytes = level_0_bytes.min(spare_bytes / 2);
         }

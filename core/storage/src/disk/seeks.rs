@@ -3,7 +3,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::compaction::RUNS;
+/// Runs in level 0 at which they are merged. The first level below has room for as many tables.
+pub(super) const RUNS: usize = 4;
 
 /// After this many seeks, scans have read as many blocks of 4 KiB as a compaction of level 0 does.
 const SEEKS_MAX: usize = 50_000;

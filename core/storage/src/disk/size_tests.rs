@@ -114,7 +114,7 @@ fn the_size_of_a_range_is_estimated_from_the_tables() {
 fn a_merge_spares_the_tables_between_its_keys() {
     let (_directory, engine) = filled(200);
     let bytes = rewritten(&engine, || {
-        for _ in 0..super::compaction::RUNS {
+        for _ in 0..super::seeks::RUNS {
             write(&engine, [0, 200].into_iter(), Some(10));
             engine.flush().unwrap();
         }

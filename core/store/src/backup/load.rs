@@ -5,13 +5,14 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::source::{Item, decode, no_bucket, record_bytes_max};
-use super::{deadline, majority, retry};
+use super::{deadline, retry};
 use crate::batches::Many;
 use crate::context::Context;
 use crate::entry::{Entry, Value};
 use crate::export::ttl_of;
 use crate::many::CONCURRENCY;
 use crate::options::expiry;
+use crate::options::from_majority;
 use crate::{Bucket, Store, TimeLimit, WriteOptions, batches};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
@@ -139,7 +140,7 @@ pub(super) async fn run_each(store: &Store, bucket: &Bucket, calls: &[Call]) -> 
 }
 
 pub(super) async fn read(bucket: &Bucket, key: &Bytes) -> Result<Entry> {
-    let options = majority(Kind::Eventual);
+    let options = from_majority(Kind::Eventual);
     bucket.read(key.clone()).options(options).await
 }
 
@@ -160,7 +161,7 @@ pub(super) async fn put(
 
 /// The options that write to a majority of the owners in an eventual bucket.
 pub(super) fn to_majority(context: Option<&Context>) -> WriteOptions {
-    let level = majority(Kind::Eventual);
+    let level = from_majority(Kind::Eventual);
     WriteOptions {
         context: context.cloned(),
         consistency: level.consistency,

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::handle::Store;
-use super::options::ReadOptions;
 use super::scan::{Scan, ScanItem};
 use super::task::{Progress, Task, closed};
 use crate::handle::driver_of;
@@ -27,7 +26,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::{Secret, check_archive_url, check_path};
 use ringkeep_peers::{EventsRequest, no_cluster};
-use ringkeep_ring::{BackupOptions, Consistency, Kind, RestoreOptions, Topology};
+use ringkeep_ring::{BackupOptions, RestoreOptions, Topology};
 
 /// A failing request is repeated for this many of the store's timeouts. That outlasts an election or a restart.
 const TIMEOUTS_MAX: u32 = 12;
@@ -206,18 +205,6 @@ async fn topology_and_time(store: &Store) -> Result<(Arc<Topology>, u64)> {
         ))
     })
     .await
-}
-
-/// The options that read from a majority of the owners, whatever the bucket's default is.
-pub(crate) fn majority(kind: Kind) -> ReadOptions {
-    match kind {
-        Kind::Strong => ReadOptions::default(),
-        Kind::Eventual => ReadOptions {
-            consistency: Some(Consistency::Quorum),
-            sloppy: Some(false),
-            ..ReadOptions::default()
-        },
-    }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a share for people")]

@@ -11,9 +11,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::permit::Permit;
 use super::revert::Reverter;
 use super::source::Source;
-use super::{
-    Retries, as_directory, majority, open_archive, persevere, retry, share, topology_and_time,
-};
+use super::{Retries, as_directory, open_archive, persevere, retry, share, topology_and_time};
+use crate::options::from_majority;
 use crate::task::Progress;
 use crate::{AdminOperation, Scan, ScanItem, ScanOptions, Store};
 use ringkeep_archive::Archive;
@@ -335,7 +334,7 @@ impl Restore {
     fn scan(&self, bucket: &BucketSettings) -> Scan {
         let options = ScanOptions {
             prefix: self.source.prefix.clone(),
-            read: majority(bucket.kind),
+            read: from_majority(bucket.kind),
             ..ScanOptions::default()
         };
         self.store

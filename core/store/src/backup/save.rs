@@ -8,12 +8,13 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::{
-    RETRY_PAUSE, Retries, as_directory, deadline, majority, persevere, retry, retry_time, share,
+    RETRY_PAUSE, Retries, as_directory, deadline, persevere, retry, retry_time, share,
     topology_and_time,
 };
 use crate::entry::Value;
 use crate::handle::driver_of;
 use crate::many::CONCURRENCY;
+use crate::options::from_majority;
 use crate::task::{Progress, closed};
 use crate::unarchived::Timeline;
 use crate::{ScanOptions, Store};
@@ -283,7 +284,7 @@ impl Backup {
 
     async fn scan(&mut self, bucket: &BucketSettings) -> Result<()> {
         let mut scan = self.store.bucket(&bucket.name).scan(ScanOptions {
-            read: majority(bucket.kind),
+            read: from_majority(bucket.kind),
             ..ScanOptions::default()
         });
         let mut sorted = BTreeMap::<_, Vec<_>>::new();

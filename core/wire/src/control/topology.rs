@@ -3,7 +3,7 @@
 use super::archive::SHARDS_MAX;
 use crate::layout::extensible::{extensible, put, read, values};
 use ringkeep_base::{Capabilities, Error, Result, VersionRange};
-use ringkeep_ring::bucket::REPLICA_DATA_CENTRES_MAX;
+use ringkeep_ring::REPLICA_DATA_CENTRES_MAX;
 use ringkeep_ring::buckets::{BUCKETS_MAX, RESIZES_MAX};
 use ringkeep_ring::era::ERAS_MAX;
 use ringkeep_ring::members::DEPARTED_MAX;

@@ -12,7 +12,8 @@ use super::head::HeadWriter;
 use super::restore::{CHUNK_BYTES, Check, overtaken};
 use super::strong;
 use super::verdict::{
-    awaits_era, condemned, given_up, is_pending, lacks_era, new_loads, overtaken_loads,
+    awaits_era, condemned, given_up, is_pending, is_verdict_pending, lacks_era, new_loads,
+    overtaken_loads,
 };
 use crate::NodeCore;
 use crate::administration::version_floor;
@@ -51,12 +52,6 @@ pub(crate) struct Plan {
     absent: BTreeSet<NodeNumber>,
     /// The ids of the dead.
     dead: BTreeSet<String>,
-}
-
-/// Whether this member's topology lacks the recovery that a head has decided on.
-pub(crate) fn is_verdict_pending(core: &NodeCore, head: &Head) -> bool {
-    let topology = core.topology.current();
-    topology.is_some_and(|own| own.cluster == head.roster.cluster && is_pending(&own, head))
 }
 
 /// Gives stranded shards their waiver. Their removed owners never return, so there is nothing to wait for.

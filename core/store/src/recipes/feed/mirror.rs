@@ -1,26 +1,20 @@
 //! Mirrors: a copy of a range in memory, which a watcher keeps current. Reads never wait.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Change;
+use super::values::Values;
 use super::watch::PATIENCE;
 use super::watcher::Watcher;
 use crate::Bucket;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::sync::RwLock;
 use ringkeep_wire::feed::Topic;
 
 /// The default of `max_bytes`.
 const BYTES_MAX: u64 = 64 << 20;
-/// The memory of a key besides its name and its value.
-const KEY_BYTES: u64 = 256;
-/// A mirror that was too large tries again after a second, and a microsecond for this many bytes of its limit.
-const RETRY_BYTES_PER_US: u64 = 4;
 /// The least `max_age`. The age of an idle mirror rises to a second.
 const AGE_MIN: Duration = Duration::from_secs(2);
 
@@ -43,68 +37,6 @@ pub struct MirrorOptions {
 pub struct Mirror {
     watcher: Watcher,
     max_age: Option<Duration>,
-}
-
-/// The contents of a mirror.
-#[derive(Debug, Default)]
-pub(super) struct Values {
-    contents: RwLock<Contents>,
-    bytes_max: u64,
-    generation: AtomicU64,
-    has_ended: AtomicBool,
-    /// Whether the contents were dropped for their size, and no scan has ended since.
-    is_too_large: AtomicBool,
-}
-
-/// The values, and their size.
-#[derive(Debug, Default)]
-struct Contents {
-    map: BTreeMap<Bytes, Bytes>,
-    bytes: u64,
-}
-
-impl Values {
-    /// Fails if the contents have become too large and are dropped, with the pause before the next attempt.
-    pub(super) fn apply(&self, changes: Vec<Change>) -> Result<(), Duration> {
-        let Contents { map, bytes } = &mut *self.contents.write();
-        self.generation.fetch_add(1, Ordering::Release);
-        for Change { key, value, .. } in changes {
-            let size = |value: &Bytes| KEY_BYTES + (key.len() + value.len()) as u64;
-            *bytes += value.as_ref().map_or(0, size);
-            *bytes -= map.remove(&key).as_ref().map_or(0, size);
-            // A slice would keep its whole page in memory.
-            if let Some(value) = value {
-                map.insert(key, Bytes::copy_from_slice(&value));
-            }
-        }
-        if *bytes <= self.bytes_max {
-            return Ok(());
-        }
-        self.is_too_large.store(true, Ordering::Release);
-        map.clear();
-        *bytes = 0;
-        Err(Duration::from_secs(1) + Duration::from_micros(self.bytes_max / RETRY_BYTES_PER_US))
-    }
-
-    /// Notes the end of a scan.
-    pub(super) fn complete(&self) {
-        self.is_too_large.store(false, Ordering::Release);
-    }
-
-    pub(super) fn check_size(&self) -> Result<()> {
-        if !self.is_too_large.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        let most = self.bytes_max;
-        Err(Error::invalid(format!(
-            "the mirror has more than {most} bytes: raise max_bytes, or use a longer prefix"
-        )))
-    }
-
-    pub(super) fn end(&self) {
-        self.has_ended.store(true, Ordering::Release);
-        *self.contents.write() = Contents::default();
-    }
 }
 
 impl Bucket {
@@ -131,10 +63,7 @@ impl Bucket {
                     "max_bytes=0: it must be above zero. Leave it out for the default",
                 ));
             }
-            let values = Values {
-                bytes_max: max_bytes.unwrap_or(BYTES_MAX),
-                ..Values::default()
-            };
+            let values = Values::new(max_bytes.unwrap_or(BYTES_MAX));
             let first_page = bucket.deadline(timeout)?;
             let whole_scan = bucket.deadline(timeout.or(Some(PATIENCE)))?;
             let topic = Topic {
@@ -153,12 +82,7 @@ impl Bucket {
 impl Mirror {
     /// Reads the contents, if they may be used.
     fn read<T>(&self, read: impl FnOnce(&BTreeMap<Bytes, Bytes>) -> T) -> Result<T> {
-        self.look(|values| {
-            // The contents are dropped under this lock, so they are complete if the check passes.
-            let contents = values.contents.read();
-            values.check_size()?;
-            Ok(read(&contents.map))
-        })
+        self.look(|values| values.read(read))
     }
 
     /// Fails if the mirror has ended or is too old. Otherwise returns the result of `look`.
@@ -170,7 +94,7 @@ impl Mirror {
             .as_ref()
             .expect("a mirror's watcher has values");
         let seen = look(values);
-        if values.has_ended.load(Ordering::Acquire) {
+        if values.has_ended() {
             self.watcher
                 .shared
                 .changes
@@ -240,11 +164,7 @@ impl Mirror {
     /// # Errors
     /// The same as for `get`.
     pub fn generation(&self) -> Result<u64> {
-        self.look(|values| {
-            values
-                .check_size()
-                .map(|()| values.generation.load(Ordering::Acquire))
-        })
+        self.look(Values::generation)
     }
 
     /// Returns the time since the mirror last was known to have all changes. It is up to a second while nothing changes.

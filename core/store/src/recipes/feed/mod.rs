@@ -12,6 +12,7 @@ mod inbox;
 mod links;
 mod mailbox;
 mod mirror;
+mod values;
 mod watch;
 mod watcher;
 

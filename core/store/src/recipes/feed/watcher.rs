@@ -14,7 +14,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::mailbox::Mailbox;
-use super::mirror::Values;
+use super::values::Values;
 use super::{Listener, Registration, closed, listen, unavailable};
 use crate::batches::{Many, run_each};
 use crate::bucket::Resolved;
