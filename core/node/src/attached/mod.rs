@@ -48,8 +48,8 @@ pub type OpenNode = Arc<dyn Fn(Settings, Env) -> BoxFuture<'static, Result<Node>
 /// The store of one of several processes that share a data directory: the node itself, or a client of the
 /// process that runs it. Derefs to [`Store`], which has the operations.
 ///
-/// If the node's process ends, a write in progress fails with `maybe_applied`. Other operations wait for the
-/// next node, within their own timeout.
+/// If the node's process ends, operations wait for the next node, within their own timeout. A write in progress to an
+/// eventual bucket fails with `maybe_applied`.
 #[derive(Clone, Debug)]
 pub struct Attached {
     store: Store,

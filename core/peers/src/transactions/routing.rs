@@ -264,6 +264,9 @@ impl<'a> Routing<'a> {
         if !goes_elsewhere(&error) {
             return self.fail(error);
         }
+        if error.kind() == ErrorKind::Closed && self.awaits_takeover(view) {
+            return self.receive_nothing(node, error, is_leader, view);
+        }
         // A closing member does not mean that the caller's store is closed.
         if error.kind() == ErrorKind::Closed && view.origin() != Origin::Attached {
             error = unreachable_member(node, &error);
@@ -283,11 +286,20 @@ impl<'a> Routing<'a> {
         if error.kind() == ErrorKind::Unauthorized && !is_member {
             return self.fail(error);
         }
+        if self.awaits_takeover(view) {
+            self.search.rounds_left = ROUNDS;
+        }
         self.note_failure(node, unreachable_member(node, &error), is_leader, view);
         if error.kind() == ErrorKind::Timeout && !view.is_late() {
             return Step::Wait(Wait::Probes(self.round(view).unasked.clone()));
         }
         self.next(view)
+    }
+
+    /// Whether the transaction waits until its deadline for the next process that runs the node on this machine. The
+    /// store repeats other requests there, but only this routing can repeat a write that may have been executed.
+    fn awaits_takeover(&self, view: &impl View) -> bool {
+        view.origin() == Origin::Attached && self.transaction.again && self.transaction.writes()
     }
 
     /// Notes why an owner has not carried out the transaction. Ends the round if the others would do no better.

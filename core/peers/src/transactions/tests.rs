@@ -143,19 +143,32 @@ fn explore(
     ends
 }
 
-#[tokio::test]
-async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_may_be_applied() {
+fn delete() -> TransactRequest {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let shard = ShardId {
         partition: PartitionId(0),
         bucket: BucketId(0),
     };
-    let plain = TransactRequest::new(
+    TransactRequest::new(
         shard,
         [Call::delete("k")],
         env.deadline(Duration::ZERO),
         env.trace(),
-    );
+    )
+}
+
+fn start<'a>(request: &'a TransactRequest, session: &'a Session) -> Routing<'a> {
+    let transaction = Transaction {
+        id: session.begin(),
+        seen: Time(1),
+        ..request.transactions[0].clone()
+    };
+    Routing::new(ClusterId::default(), request, session, transaction)
+}
+
+#[tokio::test]
+async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_may_be_applied() {
+    let plain = delete();
     let member = Origin::Member(NodeNumber(2));
     for (origin, is_forwarded) in [
         (Origin::Client, false),
@@ -168,12 +181,7 @@ async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_m
             ..plain.clone()
         };
         let session = Session::new(1);
-        let transaction = Transaction {
-            id: session.begin(),
-            seen: Time(1),
-            ..request.transactions[0].clone()
-        };
-        let mut routing = Routing::new(ClusterId::default(), &request, &session, transaction);
+        let mut routing = start(&request, &session);
         let scene = Scene {
             origin,
             answers_left: DEPTH,
@@ -181,5 +189,35 @@ async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_m
         };
         let first = routing.next(&scene);
         assert!(explore(routing, &first, scene, &all_answers()) > 1_000);
+    }
+}
+
+#[tokio::test]
+async fn an_uncertain_write_of_an_attached_process_waits_for_the_takeover_until_its_deadline() {
+    let request = delete();
+    let session = Session::new(1);
+    let unreachable = Error::new(ErrorKind::QuorumUnavailable, "");
+    let closed = Answer::Failed(Error::new(ErrorKind::Closed, ""));
+    for away in [Err(unreachable.clone()), Ok(closed)] {
+        let mut routing = start(&request, &session);
+        let mut scene = Scene {
+            origin: Origin::Attached,
+            answers_left: 1000,
+            uncertain: None,
+        };
+        let lost = unreachable.clone().maybe_applied_if(true);
+        let mut step = routing.receive(NodeNumber(1), Err(lost), &scene);
+        let result = loop {
+            step = match step {
+                Step::Ask(target) => {
+                    scene.answers_left = scene.answers_left.saturating_sub(1);
+                    routing.receive(target.node(), away.clone(), &scene)
+                }
+                Step::Wait(_) => routing.next(&scene),
+                Step::Done(result) => break result,
+            };
+        };
+        assert!(scene.is_late());
+        assert!(result.is_err_and(|error| error.maybe_applied() && error.retryable()));
     }
 }
