@@ -465,6 +465,21 @@ def test_a_closed_store_keeps_neither_files_nor_memory(run: Run, monkeypatch: py
     )
 
 
+def test_a_process_that_reads_its_own_directory_keeps_the_lock(run: Run, tmp_path: Path) -> None:
+    code = """
+        import sys, ringkeep
+        try:
+            ringkeep.open(sys.argv[1])
+        except ringkeep.errors.Locked as error:
+            print(error.pid)
+    """
+    directory = tmp_path / "data"
+    with ringkeep.open(directory):
+        for name in ("LOCK", "OWNER"):
+            (directory / name).read_bytes()
+        assert run(code, str(directory)).stdout == f"{os.getpid()}\n"
+
+
 def test_a_forked_child_does_not_lock_the_directory_of_its_killed_parent(run: Run) -> None:
     run(
         """

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use ringkeep_platform::fork::{close_sockets_on_fork, on_fork};
+use ringkeep_platform::fork::{close_files_on_fork, on_fork};
 
 /// The process id is not cached.
 const UNKNOWN: u32 = 0;
@@ -16,12 +16,12 @@ pub fn watched() {
     WATCHED.store(true, Ordering::Release);
 }
 
-/// Installs fork hooks that close inherited sockets and clear the cache, and enables the cache. Call it once.
+/// Enables the cache, and installs fork hooks that clear it and close inherited sockets and locks. Call it once.
 pub fn watch() {
     extern "C" fn in_child() {
         PID.store(UNKNOWN, Ordering::Release);
     }
-    close_sockets_on_fork();
+    close_files_on_fork();
     if on_fork(in_child) {
         watched();
     }

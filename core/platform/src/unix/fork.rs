@@ -1,19 +1,53 @@
-//! Hooks for forked children. They close this process's sockets. Otherwise a child would keep connections and ports
-//! open after its parent has died, and nobody would notice the death.
+//! Hooks for forked children. They close this process's sockets and locks. Otherwise a child would keep connections,
+//! ports and directories after its parent has died, and nobody would notice the death.
 
 #![expect(unsafe_code, reason = "the C library offers no other way to be told")]
 
+use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rustix::fs::{FileType, Mode, OFlags, fstat, open};
 use rustix::io::{FdFlags, dup2, fcntl_setfd};
 
-/// Sockets with higher numbers stay open in children.
+/// Files with higher numbers stay open in children.
 const NUMBERS: usize = 1 << 16;
 
 /// The inode of the last socket with each number. 0: none.
 static SOCKETS: [AtomicU64; NUMBERS] = [const { AtomicU64::new(0) }; NUMBERS];
+
+/// Whether each number is that of an [`UnsharedFile`].
+static UNSHARED: [AtomicBool; NUMBERS] = [const { AtomicBool::new(false) }; NUMBERS];
+
+/// A file that forked children close, after [`close_files_on_fork`].
+#[derive(Debug)]
+pub(super) struct UnsharedFile(File);
+
+impl UnsharedFile {
+    pub(super) fn new(file: File) -> Self {
+        let unshared = Self(file);
+        unshared.set_registered(true);
+        unshared
+    }
+
+    pub(super) fn file(&self) -> &File {
+        &self.0
+    }
+
+    fn set_registered(&self, is_registered: bool) {
+        let number = usize::try_from(self.0.as_raw_fd()).ok();
+        if let Some(slot) = number.and_then(|number| UNSHARED.get(number)) {
+            slot.store(is_registered, Ordering::Release);
+        }
+    }
+}
+
+impl Drop for UnsharedFile {
+    fn drop(&mut self) {
+        // Unlike a socket, a later file can have both the same number and the same inode.
+        self.set_registered(false);
+    }
+}
 
 /// Lets a handler run in every forked child, before any other code. It must be async-signal-safe, and its library must
 /// never be unloaded. Returns whether it was installed.
@@ -23,7 +57,7 @@ pub fn on_fork(handler: extern "C" fn()) -> bool {
     unsafe { libc::pthread_atfork(None, None, Some(handler)) == 0 }
 }
 
-/// Registers a socket for [`close_sockets_on_fork`]. The registration ends with the socket: a later file with the
+/// Registers a socket for [`close_files_on_fork`]. The registration ends with the socket: a later file with the
 /// same number has another inode. On macOS, TCP sockets have no inode and stay open in children.
 pub fn close_in_children(socket: &impl AsFd) {
     let socket = socket.as_fd();
@@ -35,8 +69,8 @@ pub fn close_in_children(socket: &impl AsFd) {
     }
 }
 
-/// Lets every forked child close the registered sockets, which it cannot use. Call it once.
-pub fn close_sockets_on_fork() {
+/// Lets every forked child close the registered sockets and files, which it cannot use. Call it once.
+pub fn close_files_on_fork() {
     // Fails only without memory.
     let _installed = on_fork(close_inherited);
 }
@@ -46,16 +80,19 @@ extern "C" fn close_inherited() {
     let Ok(nothing) = open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) else {
         return;
     };
-    for (number, inode) in (0..).zip(&SOCKETS) {
+    for (number, (inode, unshared)) in (0..).zip(SOCKETS.iter().zip(&UNSHARED)) {
         let inode = inode.load(Ordering::Acquire);
-        if inode == 0 {
+        let is_unshared = unshared.load(Ordering::Acquire);
+        if inode == 0 && !is_unshared {
             continue;
         }
+        unshared.store(false, Ordering::Release);
         // SAFETY: the child has its own copy of each number. Nothing else in the child uses these files.
         let mut file = unsafe { OwnedFd::from_raw_fd(number) };
-        if fstat(&file).is_ok_and(|stat| {
+        let is_own_socket = fstat(&file).is_ok_and(|stat| {
             FileType::from_raw_mode(stat.st_mode).is_socket() && stat.st_ino == inode
-        }) {
+        });
+        if is_unshared || is_own_socket {
             // Inherited objects still refer to the number, so no other file may get it.
             let replaced = dup2(&nothing, &mut file);
             let _best_effort = replaced.and_then(|()| fcntl_setfd(&file, FdFlags::CLOEXEC));

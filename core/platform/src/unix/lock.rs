@@ -1,74 +1,55 @@
-//! The lock of a data directory. It consists of two file locks, as neither type suffices alone:
-//!
-//! - `flock` on `LOCK` excludes a second engine in the same process. Forked children inherit it, and keep it
-//!   after their parent has died.
-//! - A record lock (`fcntl`) on `OWNER` excludes other processes and ends with its process. It has no effect
-//!   within one process. Closing any descriptor of the file releases the lock, so a process that holds it
-//!   never reopens the file.
+//! The lock of a data directory. `flock` belongs to one open file, so it excludes other processes and this one alike.
+//! A record lock (`fcntl`) would end as soon as any code of the process has read the file, as bundlers and backups do.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
 
-use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
+use super::fork::UnsharedFile;
 use crate::LockError;
 
-/// Locked with `flock`. Contains the holder's pid as text.
+/// Contains the holder's pid as text.
 pub const LOCK: &str = "LOCK";
-/// Locked with `fcntl`.
+/// The locked file.
 pub const OWNER: &str = "OWNER";
-/// Held while a thread takes a lock, until it has written the pid. Other threads of this process then see that
-/// the holder is alive.
-static TAKING: Mutex<()> = Mutex::new(());
-/// Time limit for that, in milliseconds. In a forked child, the thread that held `TAKING` may not exist.
-const WRITE_TIMEOUT_MS: u32 = 2_000;
-
-fn take_turn() -> Option<MutexGuard<'static, ()>> {
-    for _ in 0..WRITE_TIMEOUT_MS {
-        if let Ok(turn) = TAKING.try_lock() {
-            return Some(turn);
-        }
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    None
-}
 
 /// A locked directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct Lock {
-    lock: File,
-    owner: File,
+    /// A forked child would otherwise keep the lock after its parent has died.
+    owner: UnsharedFile,
     directory: PathBuf,
+    pid: u32,
 }
 
 impl Lock {
     /// Locks a directory.
     pub fn take(path: &Path) -> Result<Self, LockError> {
-        let _turn = take_turn();
-        let mut lock = open(path, LOCK)?;
-        let is_free = try_lock(flock(&lock, FlockOperation::NonBlockingLockExclusive))?;
-        if !is_free && holder(&mut lock) == Some(std::process::id()) {
-            return Err(locked(&mut lock));
+        let mut pid_file = open(path, LOCK)?;
+        let owner = UnsharedFile::new(open(path, OWNER)?);
+        match flock(owner.file(), FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => {}
+            Err(Errno::WOULDBLOCK) => {
+                let mut text = String::new();
+                let _unreadable = pid_file.read_to_string(&mut text);
+                let pid = text.trim().parse().unwrap_or(0);
+                return Err(LockError::Held { pid });
+            }
+            Err(error) => return Err(io::Error::from(error).into()),
         }
-        let owner = open(path, OWNER)?;
-        if !try_lock(fcntl_lock(&owner, FlockOperation::NonBlockingLockExclusive))? {
-            return Err(locked(&mut lock));
-        }
-        if !is_free {
-            // The holder has died, but a child that it forked still has the `flock`.
-            lock = replace(path)?;
-        } else if !is_same(&lock, path)? {
-            return Err(locked(&mut lock));
-        }
-        let pid = format!("{}\n", std::process::id());
-        let written = lock
-            .set_len(0)
-            .and_then(|()| lock.write_all(pid.as_bytes()));
+        let lock = Self {
+            owner,
+            directory: path.to_owned(),
+            pid: std::process::id(),
+        };
+        let text = format!("{}\n", lock.pid);
+        let written = pid_file
+            .write_all(text.as_bytes())
+            .and_then(|()| pid_file.set_len(text.len() as u64));
         match written {
             // The pid is only informative, so a full disk does not prevent opening.
             Err(error)
@@ -76,18 +57,14 @@ impl Lock {
             {
                 Err(error.into())
             }
-            _ => Ok(Self {
-                lock,
-                owner,
-                directory: path.to_owned(),
-            }),
+            _ => Ok(lock),
         }
     }
 
-    /// Whether the files of the lock were deleted, moved or replaced. It then excludes nobody.
+    /// Whether the locked file was deleted, moved or replaced. It then excludes nobody.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
-        let Ok(own) = self.owner.metadata() else {
+        let Ok(own) = self.owner.file().metadata() else {
             return false;
         };
         match fs::metadata(self.directory.join(OWNER)) {
@@ -99,12 +76,14 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Unlock explicitly: a forked child may share the open file, so closing it may not release the lock.
-        let _released = flock(&self.lock, FlockOperation::Unlock);
+        // A child that has skipped the fork hook shares the open file. It must neither keep the lock nor release it.
+        if self.pid == std::process::id() {
+            let _released = flock(self.owner.file(), FlockOperation::Unlock);
+        }
     }
 }
 
-fn open(path: &Path, name: &str) -> std::io::Result<File> {
+fn open(path: &Path, name: &str) -> io::Result<File> {
     let path = path.join(name);
     let file = super::files::options()
         .read(true)
@@ -114,39 +93,4 @@ fn open(path: &Path, name: &str) -> std::io::Result<File> {
         .open(&path)?;
     super::files::inherit_owner(&path);
     Ok(file)
-}
-
-fn try_lock(result: rustix::io::Result<()>) -> std::io::Result<bool> {
-    match result {
-        Ok(()) => Ok(true),
-        Err(Errno::WOULDBLOCK | Errno::ACCESS) => Ok(false),
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn holder(lock: &mut File) -> Option<u32> {
-    let mut text = String::new();
-    let _unreadable = lock.read_to_string(&mut text);
-    text.trim().parse().ok()
-}
-
-fn locked(lock: &mut File) -> LockError {
-    let _rewound = std::io::Seek::rewind(lock);
-    let pid = holder(lock).unwrap_or(0);
-    LockError::Held { pid }
-}
-
-/// Replaces `LOCK` by a new file that is already locked.
-fn replace(path: &Path) -> std::io::Result<File> {
-    const NEW: &str = "LOCK.new";
-    let _left_over = fs::remove_file(path.join(NEW));
-    let lock = open(path, NEW)?;
-    flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
-    fs::rename(path.join(NEW), path.join(LOCK))?;
-    Ok(lock)
-}
-
-/// Whether `LOCK` still names the locked file. Another process may have replaced it.
-fn is_same(lock: &File, path: &Path) -> std::io::Result<bool> {
-    Ok(lock.metadata()?.ino() == fs::metadata(path.join(LOCK))?.ino())
 }

@@ -12,4 +12,4 @@ pub fn on_fork(_handler: extern "C" fn()) -> bool {
 pub fn close_in_children(_socket: &impl AsSocket) {}
 
 /// Does nothing.
-pub fn close_sockets_on_fork() {}
+pub fn close_files_on_fork() {}
