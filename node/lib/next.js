@@ -122,19 +122,23 @@ let isPrevented = false
 
 /** Lets the store act like a remote database while Next.js renders ahead of requests. */
 function preventPrerendering(variables, Mirror, Bucket, ...others) {
-  if (isPrevented) return
+  if (isPrevented || !rendersPages(variables)) return
   isPrevented = true
   const classes = [Bucket, ...others]
-  if (isBuild(variables) || isServer()) guardMirror(Mirror)
+  guardMirror(Mirror)
   if (needsEmptyStore(variables)) {
     intercept(classes, refuseData)
     Bucket.prototype.mirror = async () => refusingMirror()
-  } else if (isBuild(variables) || isServer()) {
+  } else {
     intercept(classes, pauseIfPrerendering)
   }
 }
 
-const isServer = () => process.title.startsWith('next-server')
+/** A short command line cuts off the title `next-server`. */
+const isServer = () => process.title.startsWith('next-s')
+
+/** A custom server has the title of any other program. */
+const rendersPages = (variables) => isBuild(variables) || isServer() || loaded(path.join('next', 'dist', 'server', 'next.js')) !== undefined
 
 /** Next.js keeps the error of a module for good. So its server waits until the store opens. */
 async function patiently(open) {

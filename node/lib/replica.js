@@ -48,7 +48,8 @@ async function terminate(signal) {
 
 /** Nobody can tell whether a handler of the application will end the process. */
 async function warnIfSurviving(signal) {
-  await sleep(SURVIVAL_TIME, undefined, { ref: false })
+  do await sleep(SURVIVAL_TIME, undefined, { ref: false })
+  while (native.areWorkersFinishing())
   if (native.wereWorkersStopped()) console.error(`ringkeep: since ${signal}, this process takes no more jobs. End it, or use another signal`)
 }
 
