@@ -36,6 +36,18 @@ fn a_lock_names_its_holder_until_it_is_dropped() {
     Lock::take(directory.path()).unwrap();
 }
 
+#[cfg(unix)]
+#[test]
+fn a_lock_outlasts_the_deletion_of_either_file() {
+    for name in ["LOCK", "OWNER"] {
+        let directory = tempfile::tempdir().unwrap();
+        let _lock = Lock::take(directory.path()).unwrap();
+        fs::remove_file(directory.path().join(name)).unwrap();
+        let refused = Lock::take(directory.path()).unwrap_err();
+        assert!(matches!(refused, LockError::Held { .. }), "{name}");
+    }
+}
+
 #[test]
 fn a_private_file_is_written_at_offsets_and_replaces_another() {
     let temporary = tempfile::tempdir().unwrap();

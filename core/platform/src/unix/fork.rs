@@ -4,8 +4,10 @@
 #![expect(unsafe_code, reason = "the C library offers no other way to be told")]
 
 use std::fs::File;
+use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use rustix::fs::{FileType, Mode, OFlags, fstat, open};
 use rustix::io::{FdFlags, dup2, fcntl_setfd};
@@ -19,33 +21,66 @@ static SOCKETS: [AtomicU64; NUMBERS] = [const { AtomicU64::new(0) }; NUMBERS];
 /// Whether each number is that of an [`UnsharedFile`].
 static UNSHARED: [AtomicBool; NUMBERS] = [const { AtomicBool::new(false) }; NUMBERS];
 
+/// Whether [`close_files_on_fork`] has installed its hooks.
+static HAS_HOOKS: AtomicBool = AtomicBool::new(false);
+
+/// Held during a fork, and while an [`UnsharedFile`] opens or closes. So a child knows exactly which files these are.
+/// The child of a fork could not unlock a `Mutex`.
+static IS_BUSY: AtomicBool = AtomicBool::new(false);
+
+extern "C" fn take_turn() {
+    while IS_BUSY.swap(true, Ordering::Acquire) {
+        std::thread::sleep(Duration::from_micros(50));
+    }
+}
+
+extern "C" fn end_turn() {
+    IS_BUSY.store(false, Ordering::Release);
+}
+
 /// A file that forked children close, after [`close_files_on_fork`].
 #[derive(Debug)]
-pub(super) struct UnsharedFile(File);
+pub(super) struct UnsharedFile(Option<File>);
 
 impl UnsharedFile {
-    pub(super) fn new(file: File) -> Self {
-        let unshared = Self(file);
-        unshared.set_registered(true);
-        unshared
+    pub(super) fn open(open: impl FnOnce() -> io::Result<File>) -> io::Result<Self> {
+        between_forks(|| {
+            let file = open()?;
+            set_unshared(&file, true);
+            Ok(Self(Some(file)))
+        })
     }
 
     pub(super) fn file(&self) -> &File {
-        &self.0
-    }
-
-    fn set_registered(&self, is_registered: bool) {
-        let number = usize::try_from(self.0.as_raw_fd()).ok();
-        if let Some(slot) = number.and_then(|number| UNSHARED.get(number)) {
-            slot.store(is_registered, Ordering::Release);
-        }
+        self.0.as_ref().expect("only the drop takes the file")
     }
 }
 
 impl Drop for UnsharedFile {
     fn drop(&mut self) {
-        // Unlike a socket, a later file can have both the same number and the same inode.
-        self.set_registered(false);
+        between_forks(|| {
+            // Unlike a socket, a later file can have both the same number and the same inode.
+            set_unshared(self.file(), false);
+            self.0 = None;
+        });
+    }
+}
+
+fn between_forks<T>(change: impl FnOnce() -> T) -> T {
+    // Without the hooks, a child could inherit a turn that never ends.
+    if !HAS_HOOKS.load(Ordering::Acquire) {
+        return change();
+    }
+    take_turn();
+    let result = change();
+    end_turn();
+    result
+}
+
+fn set_unshared(file: &File, is_unshared: bool) {
+    let number = usize::try_from(file.as_raw_fd()).ok();
+    if let Some(slot) = number.and_then(|number| UNSHARED.get(number)) {
+        slot.store(is_unshared, Ordering::Release);
     }
 }
 
@@ -69,14 +104,18 @@ pub fn close_in_children(socket: &impl AsFd) {
     }
 }
 
-/// Lets every forked child close the registered sockets and files, which it cannot use. Call it once.
+/// Lets every forked child close the registered sockets and files, which it cannot use.
 pub fn close_files_on_fork() {
-    // Fails only without memory.
-    let _installed = on_fork(close_inherited);
+    if HAS_HOOKS.swap(true, Ordering::AcqRel) {
+        return;
+    }
+    // SAFETY: the call only stores the pointers to safe functions. It fails only without memory.
+    unsafe { libc::pthread_atfork(Some(take_turn), Some(end_turn), Some(close_inherited)) };
 }
 
 /// All steps are async-signal-safe: they read atomics and make system calls.
 extern "C" fn close_inherited() {
+    end_turn();
     let Ok(nothing) = open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) else {
         return;
     };

@@ -1,7 +1,7 @@
 //! The lock of a data directory. `flock` belongs to one open file, so it excludes other processes and this one alike.
 //! A record lock (`fcntl`) would end as soon as any code of the process has read the file, as bundlers and backups do.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -12,16 +12,17 @@ use rustix::io::Errno;
 use super::fork::UnsharedFile;
 use crate::LockError;
 
-/// Contains the holder's pid as text.
+/// Contains the holder's pid as text. It is locked, too, in case somebody deletes the other file.
 pub const LOCK: &str = "LOCK";
 /// The locked file.
 pub const OWNER: &str = "OWNER";
 
-/// A locked directory. Dropping it releases the lock.
+/// A locked directory. Dropping it releases the lock. Forked children close its files, or they would keep the lock
+/// after their parent has died.
 #[derive(Debug)]
 pub struct Lock {
-    /// A forked child would otherwise keep the lock after its parent has died.
     owner: UnsharedFile,
+    pid_file: UnsharedFile,
     directory: PathBuf,
     pid: u32,
 }
@@ -29,23 +30,19 @@ pub struct Lock {
 impl Lock {
     /// Locks a directory.
     pub fn take(path: &Path) -> Result<Self, LockError> {
-        let mut pid_file = open(path, LOCK)?;
-        let owner = UnsharedFile::new(open(path, OWNER)?);
-        match flock(owner.file(), FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => {
-                let mut text = String::new();
-                let _unreadable = pid_file.read_to_string(&mut text);
-                let pid = text.trim().parse().unwrap_or(0);
-                return Err(LockError::Held { pid });
-            }
-            Err(error) => return Err(io::Error::from(error).into()),
-        }
         let lock = Self {
-            owner,
+            pid_file: open(path, LOCK)?,
+            owner: open(path, OWNER)?,
             directory: path.to_owned(),
             pid: std::process::id(),
         };
+        let mut pid_file = lock.pid_file.file();
+        if !try_lock(&lock.owner)? || !try_lock(&lock.pid_file)? {
+            let mut text = String::new();
+            let _unreadable = pid_file.read_to_string(&mut text);
+            let pid = text.trim().parse().unwrap_or(0);
+            return Err(LockError::Held { pid });
+        }
         let text = format!("{}\n", lock.pid);
         let written = pid_file
             .write_all(text.as_bytes())
@@ -76,21 +73,28 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // A child that has skipped the fork hook shares the open file. It must neither keep the lock nor release it.
+        // A child that has skipped the fork hook shares the open files. It must neither keep the lock nor release it.
         if self.pid == std::process::id() {
-            let _released = flock(self.owner.file(), FlockOperation::Unlock);
+            for locked in [&self.pid_file, &self.owner] {
+                let _released = flock(locked.file(), FlockOperation::Unlock);
+            }
         }
     }
 }
 
-fn open(path: &Path, name: &str) -> io::Result<File> {
+fn open(path: &Path, name: &str) -> io::Result<UnsharedFile> {
     let path = path.join(name);
-    let file = super::files::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(&path)?;
+    let mut options = super::files::options();
+    options.read(true).write(true).create(true).truncate(false);
+    let file = UnsharedFile::open(|| options.open(&path))?;
     super::files::inherit_owner(&path);
     Ok(file)
+}
+
+fn try_lock(file: &UnsharedFile) -> io::Result<bool> {
+    match flock(file.file(), FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(true),
+        Err(Errno::WOULDBLOCK) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
