@@ -297,9 +297,11 @@ impl<'a> Routing<'a> {
     }
 
     /// Whether the transaction waits until its deadline for the next process that runs the node on this machine. The
-    /// store repeats other requests there, but only this routing can repeat a write that may have been executed.
+    /// store repeats other requests there, but neither a write that may have been executed, nor a part of a request.
     fn awaits_takeover(&self, view: &impl View) -> bool {
-        view.origin() == Origin::Attached && self.transaction.again && self.transaction.writes()
+        let is_uncertain = self.transaction.again && self.transaction.writes();
+        let is_part = self.request.transactions.len() > 1;
+        view.origin() == Origin::Attached && (is_uncertain || is_part)
     }
 
     /// Notes why an owner has not carried out the transaction. Ends the round if the others would do no better.

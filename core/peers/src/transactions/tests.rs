@@ -192,32 +192,44 @@ async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_m
     }
 }
 
-#[tokio::test]
-async fn an_uncertain_write_of_an_attached_process_waits_for_the_takeover_until_its_deadline() {
-    let request = delete();
+/// Checks that an attached process tries until its deadline, while no node answers or each one is closing.
+fn check_wait_for_takeover(request: &TransactRequest, maybe_applied: bool) {
     let session = Session::new(1);
     let unreachable = Error::new(ErrorKind::QuorumUnavailable, "");
     let closed = Answer::Failed(Error::new(ErrorKind::Closed, ""));
     for away in [Err(unreachable.clone()), Ok(closed)] {
-        let mut routing = start(&request, &session);
+        let mut routing = start(request, &session);
         let mut scene = Scene {
             origin: Origin::Attached,
             answers_left: 1000,
             uncertain: None,
         };
-        let lost = unreachable.clone().maybe_applied_if(true);
+        let lost = unreachable.clone().maybe_applied_if(maybe_applied);
         let mut step = routing.receive(NodeNumber(1), Err(lost), &scene);
-        let result = loop {
+        let error = loop {
             step = match step {
                 Step::Ask(target) => {
                     scene.answers_left = scene.answers_left.saturating_sub(1);
                     routing.receive(target.node(), away.clone(), &scene)
                 }
                 Step::Wait(_) => routing.next(&scene),
-                Step::Done(result) => break result,
+                Step::Done(result) => break result.unwrap_err(),
             };
         };
         assert!(scene.is_late());
-        assert!(result.is_err_and(|error| error.maybe_applied() && error.retryable()));
+        assert!(error.retryable());
+        assert_eq!(error.maybe_applied(), maybe_applied);
     }
+}
+
+#[tokio::test]
+async fn an_uncertain_write_of_an_attached_process_waits_for_the_takeover_until_its_deadline() {
+    check_wait_for_takeover(&delete(), true);
+}
+
+#[tokio::test]
+async fn a_part_of_a_batch_waits_for_the_takeover_too() {
+    let mut request = delete();
+    request.transactions.push(request.transactions[0].clone());
+    check_wait_for_takeover(&request, false);
 }
