@@ -6,10 +6,10 @@ const fs = require('node:fs')
 const path = require('node:path')
 const { inspect } = require('node:util')
 const { invalid } = require('./errors.js')
-const { isServer, loaded } = require('./next.js')
+const { isAnyServer, isServer, loaded } = require('./next.js')
 
 const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
-/** Names a property of `process`, which is 'waiting' and then 'open'. A built server sets it without loading this package. */
+/** Names a property of `process`, which is 'waiting', 'open' or 'late'. A built server sets it without loading this package. */
 const STATE = 'ringkeep.probe'
 
 // The text of the next two functions becomes part of the built server, so they can use nothing around them.
@@ -78,19 +78,23 @@ function isRegistering() {
   return loaded(path.join('server', 'instrumentation.js')) !== undefined
 }
 
-/** A server lacks the guard if its build has never loaded this package. */
+/** A server lacks the guard if its build has never loaded this package. A custom server may open its store at any time. */
 function guardRunningServer() {
-  if (Symbol.for(STATE) in process) return
-  if (!isRegistering()) {
+  const state = Symbol.for(STATE)
+  // The configuration is loaded before this module of Next.js.
+  const isServing = isServer() && loaded(path.join('server', 'next-server.js')) !== undefined
+  const isLate = isServing && !(state in process) && !isRegistering()
+  failProbes(STATE, REMEDY)
+  if (isLate) process[state] = 'late'
+  if (process[state] === 'late') {
     throw invalid(`Next.js has passed its probe before it opened this ephemeral store, so a deployment could lose all data. ${REMEDY}`)
   }
-  failProbes(STATE, REMEDY)
 }
 
 /** Opens the store, and then lets the probes pass. A custom server may do so before it starts Next.js. */
 async function openBeforeProbe(open) {
   if (!isEphemeralReplica()) return open()
-  if (isServer()) guardRunningServer()
+  if (isAnyServer()) guardRunningServer()
   const store = await open()
   process[Symbol.for(STATE)] = 'open'
   return store

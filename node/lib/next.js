@@ -122,7 +122,8 @@ let isPrevented = false
 
 /** Lets the store act like a remote database while Next.js renders ahead of requests. */
 function preventPrerendering(variables, Mirror, Bucket, ...others) {
-  if (isPrevented || !rendersPages(variables)) return
+  if (isPrevented) return
+  if (!isBuild(variables) && !isAnyServer()) return
   isPrevented = true
   const classes = [Bucket, ...others]
   guardMirror(Mirror)
@@ -138,7 +139,7 @@ function preventPrerendering(variables, Mirror, Bucket, ...others) {
 const isServer = () => process.title.startsWith('next-s')
 
 /** A custom server has the title of any other program. */
-const rendersPages = (variables) => isBuild(variables) || isServer() || loaded(path.join('next', 'dist', 'server', 'next.js')) !== undefined
+const isAnyServer = () => isServer() || loaded(path.join('next', 'dist', 'server', 'next.js')) !== undefined
 
 /** Next.js keeps the error of a module for good. So its server waits until the store opens. */
 async function patiently(open) {
@@ -160,4 +161,4 @@ function delayExit(finish) {
   process.exit = (code) => void finish().then(() => exit(code))
 }
 
-module.exports = { delayExit, isServer, loaded, needsEmptyStore, patiently, preventPrerendering }
+module.exports = { delayExit, isAnyServer, isServer, loaded, needsEmptyStore, patiently, preventPrerendering }

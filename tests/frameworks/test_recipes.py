@@ -216,6 +216,7 @@ def test_next_refuses_a_late_ephemeral_store_that_its_build_has_not_seen(site: S
     with pytest.raises(urllib.error.HTTPError):
         server.visit()
     assert "instrumentation.ts" in server.log.read_text()
+    assert server.probe() == 503
 
 
 @pytest.mark.parametrize(
