@@ -261,9 +261,10 @@ async fn changed_settings_of_a_bucket_apply_even_to_stale_clients() {
         ttl_ms: Some(3_600_000),
         ..BucketChanges::default()
     };
-    client.alter_bucket("carts", all).await.unwrap();
     // This client uses the old rules until a node tells it that they are outdated.
     let epoch = late.topology().unwrap().epoch;
+    client.alter_bucket("carts", all).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     let receipt = late.bucket("carts").put("altered", "x").await.unwrap();
     assert_eq!(receipt.owners(), 3);
     assert!(late.topology().unwrap().epoch > epoch);
