@@ -12,6 +12,8 @@ use ringkeep_base::ids::Time;
 use ringkeep_commands::collections::anchor_due_ms;
 use ringkeep_commands::{Call, Command, Done, Extension, FoundValue, Lines, ShardRules, pack};
 
+const HELD_BYTES_MAX: usize = 1 << 30;
+
 /// A shard that counts its lookups and the bytes that it writes.
 #[derive(Default)]
 struct Shard {
@@ -31,6 +33,12 @@ fn found(value: &Bytes) -> FoundValue {
 }
 
 impl View for Shard {
+    /// A damaged head can claim any number of entries. A node refuses that in the same way.
+    fn hold(&mut self, bytes: usize) -> Result<usize> {
+        let left = HELD_BYTES_MAX.checked_sub(bytes);
+        left.ok_or_else(ringkeep_commands::replies_too_large)
+    }
+
     fn now_ms(&self) -> u64 {
         self.now_ms
     }
