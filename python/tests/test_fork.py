@@ -75,6 +75,45 @@ def test_no_child_of_a_busy_parent_hangs() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.parametrize("parent", ["db.close()", "pass"])
+def test_a_child_that_closes_all_descriptors_keeps_its_own_sockets(run: Run, parent: str) -> None:
+    run(
+        f"""
+        import asyncio, gc, os, socket, traceback, ringkeep
+        db = ringkeep.from_env("data")
+        watch, mirror = db.watch(), db.mirror()
+        async def count():
+            async with ringkeep.aio.from_env("data") as other:
+                await other.incr("count")
+        asyncio.run(count())
+        {parent}
+
+        def daemon(sockets):
+            global db, watch, mirror
+            os.closerange(3, 1024)
+            ends = [end for _ in range(sockets) for end in socket.socketpair()]
+            for end in ends:
+                end.send(b"input")
+            ringkeep.from_env("data").incr("count")
+            asyncio.run(count())
+            del db, watch, mirror
+            gc.collect()
+            assert all(end.recv(9, socket.MSG_DONTWAIT) == b"input" for end in ends)
+
+        for sockets in (0, 50):
+            if os.fork() == 0:
+                try:
+                    daemon(sockets)
+                except BaseException:
+                    traceback.print_exc()
+                    os._exit(1)
+                os._exit(0)
+            assert os.wait()[1] == 0
+        assert ringkeep.from_env("data")["count"] == b"5"
+        """
+    )
+
+
 APP = """
 import celery, ringkeep
 db = ringkeep.from_env("data")

@@ -38,14 +38,14 @@ fn a_lock_names_its_holder_until_it_is_dropped() {
 
 #[cfg(unix)]
 #[test]
-fn a_lock_outlasts_the_deletion_of_either_file() {
-    for name in ["LOCK", "OWNER"] {
-        let directory = tempfile::tempdir().unwrap();
-        let _lock = Lock::take(directory.path()).unwrap();
+fn a_lock_outlasts_the_deletion_of_its_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let _lock = Lock::take(directory.path()).unwrap();
+    for name in ["OWNER", "LOCK"] {
         fs::remove_file(directory.path().join(name)).unwrap();
-        let refused = Lock::take(directory.path()).unwrap_err();
-        assert!(matches!(refused, LockError::Held { .. }), "{name}");
     }
+    let refused = Lock::take(directory.path()).unwrap_err();
+    assert!(matches!(refused, LockError::Held { pid: 0 }));
 }
 
 #[test]

@@ -119,7 +119,7 @@ fn carry_out(command: Command) -> Outcome {
                     biased;
                     // Handle Ctrl-C here: export must remove its temporary file, and clear must report its
                     // progress.
-                    _ = tokio::signal::ctrl_c(), if handles_interrupt => Err(Failure::Reported(INTERRUPTED)),
+                    _ = ringkeep_platform::console::interrupted(), if handles_interrupt => Err(Failure::Reported(INTERRUPTED)),
                     outcome = ask(client, out, command) => outcome,
                 }
             })

@@ -83,7 +83,7 @@ pub(super) fn run(options: &ClientOptions) -> Outcome {
             tokio::select! {
                 biased;
                 // In a terminal, Ctrl-C cancels only the running command. In a script, it ends the shell.
-                _ = tokio::signal::ctrl_c(), if is_interactive => Ok(false),
+                _ = ringkeep_platform::console::interrupted(), if is_interactive => Ok(false),
                 ended = carry_out(&line, &client, options) => ended,
             }
         });

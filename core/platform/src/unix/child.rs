@@ -15,15 +15,15 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpgrp, kill_process, kill_process_group};
 use rustix::termios::tcgetpgrp;
-use tokio::signal::unix::{self, SignalKind, signal};
 
+use super::listener::Listener;
 use super::watchdog::Watchdog;
 
 /// Supervises one command. Dropping this ends the command and its children, and waits for that.
 pub struct Supervisor {
     watchdog: Watchdog,
     signals: Signals,
-    child_ended: unix::Signal,
+    child_ended: Listener,
 }
 
 impl Supervisor {
@@ -40,7 +40,7 @@ impl Supervisor {
         }
         let foreground = is_foreground();
         let signals = Signals::new(foreground)?;
-        let child_ended = signal(SignalKind::child())?;
+        let child_ended = Listener::new(Signal::CHILD)?;
         let watchdog = Watchdog::start(grace, foreground)
             .map_err(|error| io::Error::new(error.kind(), format!("/bin/sh: {error}")))?;
         Ok(Self {
@@ -68,7 +68,7 @@ impl Supervisor {
     pub async fn wait(&mut self, child: &Child) {
         tokio::select! {
             biased;
-            _ = self.child_ended.recv() => {}
+            () = self.child_ended.received() => {}
             signal = self.signals.next() => self.send(signal, child),
         }
     }
@@ -131,28 +131,28 @@ fn ignored() -> u64 {
 
 /// The signals that this program passes on to the command.
 /// Each listener has the signal to pass on, or `None` if it only keeps its signal from ending this program.
-struct Signals(Vec<(unix::Signal, Option<Signal>)>);
+struct Signals(Vec<(Listener, Option<Signal>)>);
 
 impl Signals {
     fn new(foreground: bool) -> io::Result<Self> {
         // A terminal sends the signals of Ctrl-C and Ctrl-\ to its whole foreground. The command must not get
         // them twice.
         let typed = |signal| (!foreground).then_some(signal);
-        let kinds = [
-            (SignalKind::terminate(), Some(Signal::TERM)),
-            (SignalKind::hangup(), Some(Signal::HUP)),
-            (SignalKind::user_defined1(), Some(Signal::USR1)),
-            (SignalKind::user_defined2(), Some(Signal::USR2)),
-            (SignalKind::interrupt(), typed(Signal::INT)),
-            (SignalKind::quit(), typed(Signal::QUIT)),
+        let signals = [
+            (Signal::TERM, Some(Signal::TERM)),
+            (Signal::HUP, Some(Signal::HUP)),
+            (Signal::USR1, Some(Signal::USR1)),
+            (Signal::USR2, Some(Signal::USR2)),
+            (Signal::INT, typed(Signal::INT)),
+            (Signal::QUIT, typed(Signal::QUIT)),
         ];
         // Signals that are ignored stay so, as under `nohup`. The command inherits that.
         let ignored = ignored();
         let mut listeners = Vec::new();
-        for (kind, passed) in kinds {
-            let bit = 1_u64 << (kind.as_raw_value() - 1);
+        for (signal, passed) in signals {
+            let bit = 1_u64 << (signal.as_raw() - 1);
             if ignored & bit == 0 {
-                listeners.push((signal(kind)?, passed));
+                listeners.push((Listener::new(signal)?, passed));
             }
         }
         Ok(Self(listeners))
@@ -162,7 +162,7 @@ impl Signals {
     async fn next(&mut self) -> Signal {
         poll_fn(|context| {
             for (listener, passed) in &mut self.0 {
-                while let Poll::Ready(Some(())) = listener.poll_recv(context) {
+                while listener.poll_received(context).is_ready() {
                     if let Some(signal) = passed {
                         return Poll::Ready(*signal);
                     }

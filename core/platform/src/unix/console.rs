@@ -4,22 +4,24 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 
+use rustix::process::Signal;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::listener::Listener;
 
 /// The signals that stop a service: SIGTERM and SIGINT.
 #[derive(Debug)]
 pub struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
+    terminate: Listener,
+    interrupt: Listener,
 }
 
 impl StopSignals {
     /// Begins to handle the signals.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
+            terminate: Listener::new(Signal::TERM)?,
+            interrupt: Listener::new(Signal::INT)?,
         })
     }
 
@@ -27,10 +29,16 @@ impl StopSignals {
     pub async fn received(&mut self) {
         tokio::select! {
             biased;
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            () = self.terminate.received() => {}
+            () = self.interrupt.received() => {}
         }
     }
+}
+
+/// Waits for Ctrl-C. From its first poll on, that no longer ends the process.
+pub async fn interrupted() -> io::Result<()> {
+    Listener::new(Signal::INT)?.received().await;
+    Ok(())
 }
 
 /// Lets the terminal pass on each key, also Ctrl-C, without an echo. Dropping this restores the previous mode.

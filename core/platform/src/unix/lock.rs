@@ -1,7 +1,7 @@
 //! The lock of a data directory. `flock` belongs to one open file, so it excludes other processes and this one alike.
 //! A record lock (`fcntl`) would end as soon as any code of the process has read the file, as bundlers and backups do.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use super::fork::UnsharedFile;
 use crate::LockError;
 
-/// Contains the holder's pid as text. It is locked, too, in case somebody deletes the other file.
+/// Contains the holder's pid as text.
 pub const LOCK: &str = "LOCK";
 /// The locked file.
 pub const OWNER: &str = "OWNER";
@@ -22,7 +22,8 @@ pub const OWNER: &str = "OWNER";
 #[derive(Debug)]
 pub struct Lock {
     owner: UnsharedFile,
-    pid_file: UnsharedFile,
+    /// Locked, too, in case somebody deletes the file. On a network file system, that excludes only this machine.
+    folder: UnsharedFile,
     directory: PathBuf,
     pid: u32,
 }
@@ -30,14 +31,15 @@ pub struct Lock {
 impl Lock {
     /// Locks a directory.
     pub fn take(path: &Path) -> Result<Self, LockError> {
+        let mut pid_file = open(path, LOCK)?;
         let lock = Self {
-            pid_file: open(path, LOCK)?,
-            owner: open(path, OWNER)?,
+            owner: UnsharedFile::open(|| open(path, OWNER))?,
+            folder: UnsharedFile::open(|| File::open(path))?,
             directory: path.to_owned(),
             pid: std::process::id(),
         };
-        let mut pid_file = lock.pid_file.file();
-        if !try_lock(&lock.owner)? || !try_lock(&lock.pid_file)? {
+        // Some file systems cannot lock a directory.
+        if !try_lock(&lock.owner)? || !try_lock(&lock.folder).unwrap_or(true) {
             let mut text = String::new();
             let _unreadable = pid_file.read_to_string(&mut text);
             let pid = text.trim().parse().unwrap_or(0);
@@ -75,18 +77,18 @@ impl Drop for Lock {
     fn drop(&mut self) {
         // A child that has skipped the fork hook shares the open files. It must neither keep the lock nor release it.
         if self.pid == std::process::id() {
-            for locked in [&self.pid_file, &self.owner] {
+            for locked in [&self.folder, &self.owner] {
                 let _released = flock(locked.file(), FlockOperation::Unlock);
             }
         }
     }
 }
 
-fn open(path: &Path, name: &str) -> io::Result<UnsharedFile> {
+fn open(path: &Path, name: &str) -> io::Result<File> {
     let path = path.join(name);
     let mut options = super::files::options();
     options.read(true).write(true).create(true).truncate(false);
-    let file = UnsharedFile::open(|| options.open(&path))?;
+    let file = options.open(&path)?;
     super::files::inherit_owner(&path);
     Ok(file)
 }

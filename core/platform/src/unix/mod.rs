@@ -4,6 +4,7 @@ pub mod child;
 pub mod console;
 pub mod files;
 pub mod fork;
+mod listener;
 pub mod local;
 pub mod lock;
 pub mod machine;

@@ -49,6 +49,11 @@ impl StopSignals {
     }
 }
 
+/// Waits for Ctrl-C. From its first poll on, that no longer ends the process.
+pub async fn interrupted() -> io::Result<()> {
+    tokio::signal::ctrl_c().await
+}
+
 /// Lets the console pass on each key, also Ctrl-C, without an echo, and obey ANSI codes. Dropping this restores the
 /// previous modes.
 #[derive(Debug)]

@@ -366,8 +366,12 @@ fn lock_error(path: &Path, error: LockError) -> Error {
             Error::new(ErrorKind::Locked, message).with_detail(Detail::Locked { pid })
         }
         LockError::Held { pid } => {
+            let holder = match pid {
+                0 => "another process".to_owned(),
+                _ => format!("process {pid}"),
+            };
             let message = format!(
-                "data directory {path} is open in process {pid}: stop that process, use another path, or \
+                "data directory {path} is open in {holder}: stop that process, use another path, or \
                 open it with attach"
             );
             Error::new(ErrorKind::Locked, message).with_detail(Detail::Locked { pid })
