@@ -4,12 +4,16 @@
 
 const fs = require('node:fs')
 const path = require('node:path')
-const { inspect } = require('node:util')
 const { invalid } = require('./errors.js')
-const { isAnyServer, isServer, loaded } = require('./next.js')
+const { isAnyServer, loaded } = require('./next.js')
 
-const REMEDY = 'Await fromEnv in the function register of instrumentation.ts: see "Next.js" in the guide to web frameworks'
-/** Names a property of `process`, which is 'waiting', 'open' or 'late'. A built server sets it without loading this package. */
+const REMEDY =
+  'Wrap next.config in withRingkeep of ringkeep/next, and await fromEnv in the function register of instrumentation.ts: ' +
+  'see "Next.js" in the guide to web frameworks'
+/**
+ * Names a property of `process`, which is 'waiting', 'open', or 'refused' without `withRingkeep`. A built server sets it
+ * without loading this package.
+ */
 const STATE = 'ringkeep.probe'
 
 // The text of the next two functions becomes part of the built server, so they can use nothing around them.
@@ -27,11 +31,11 @@ function isEphemeralReplica() {
   }
 }
 
-/** Gives all HTTP responses of this process the status 503 until its store is open. */
-function failProbes(stateName, remedy) {
+/** Gives all HTTP responses of this process the status 503 until its store is open. Only the first call counts. */
+function failProbes(stateName, first, remedy) {
   const state = Symbol.for(stateName)
   if (state in process) return
-  process[state] = 'waiting'
+  process[state] = first
   const { prototype } = require('node:http').ServerResponse
   const { writeHead } = prototype
   let hasWarned = false
@@ -61,45 +65,59 @@ function addToTrace(entry, file) {
 }
 
 /** A server loads its instrumentation.js before its first response, even if the application has none. */
-function guardBuiltServer() {
+function appendGuard(instrumentation, first) {
+  const values = JSON.stringify([STATE, first, REMEDY])
+  fs.appendFileSync(instrumentation, `\n;if ((${isEphemeralReplica})()) (${failProbes})(...${values})\n`)
+}
+
+function copyToStandalone(output, file) {
+  const manifest = path.join(output, 'required-server-files.json')
+  if (!fs.existsSync(manifest)) return
+  const { config, relativeAppDir } = JSON.parse(fs.readFileSync(manifest, 'utf8'))
+  const copy = path.join(output, 'standalone', relativeAppDir, config.distDir, file)
+  if (fs.existsSync(path.dirname(copy))) fs.copyFileSync(path.join(output, file), copy)
+}
+
+/** A standalone server does not load `next.config`, and is written after the last hook of the build. */
+function guardOutput(output) {
+  const file = path.join('server', 'instrumentation.js')
+  appendGuard(path.join(output, file), 'waiting')
+  process.once('exit', (code) => code === 0 && copyToStandalone(output, file))
+}
+
+function guardProcess() {
+  if (isEphemeralReplica()) failProbes(STATE, 'waiting', REMEDY)
+}
+
+/** Keeps a release without `withRingkeep` from replacing the old replicas, if its build loads this package. */
+function guardOutputWithoutPlugin() {
   const entry = findEntry()
   if (entry === undefined) return
   const instrumentation = path.join(entry.server, 'instrumentation.js')
-  const guard = `\n;if ((${isEphemeralReplica})()) (${failProbes})(${JSON.stringify(STATE)}, ${JSON.stringify(REMEDY)})\n`
-  if (fs.existsSync(instrumentation) && fs.readFileSync(instrumentation, 'utf8').includes(guard)) return
-  fs.appendFileSync(instrumentation, guard)
+  if (fs.existsSync(instrumentation) && fs.readFileSync(instrumentation, 'utf8').includes(STATE)) return
+  appendGuard(instrumentation, 'refused')
   addToTrace(entry.file, instrumentation)
 }
 
-/** Whether the server still waits for `register`. Older versions only tell whether there is one. */
-function isRegistering() {
-  const globals = loaded('instrumentation-globals.external.js')
-  if (globals?.ensureInstrumentationRegistered) return inspect(globals.ensureInstrumentationRegistered()).includes('<pending>')
-  return loaded(path.join('server', 'instrumentation.js')) !== undefined
-}
-
-/** A server lacks the guard if its build has never loaded this package. A custom server may open its store at any time. */
-function guardRunningServer() {
-  const state = Symbol.for(STATE)
+/** A custom server can open its store before it starts Next.js, and then needs no plugin. */
+function requireGuard() {
   // The configuration is loaded before this module of Next.js.
-  const isServing = isServer() && loaded(path.join('server', 'next-server.js')) !== undefined
-  const isLate = isServing && !(state in process) && !isRegistering()
-  failProbes(STATE, REMEDY)
-  if (isLate) process[state] = 'late'
-  if (process[state] === 'late') {
-    throw invalid(`Next.js has passed its probe before it opened this ephemeral store, so a deployment could lose all data. ${REMEDY}`)
+  const hasStarted = loaded(path.join('server', 'next-server.js')) !== undefined
+  failProbes(STATE, hasStarted ? 'refused' : 'waiting', REMEDY)
+  if (process[Symbol.for(STATE)] === 'refused') {
+    throw invalid(`Next.js could pass its probe before this ephemeral store is open, so a deployment could lose all data. ${REMEDY}`)
   }
 }
 
-/** Opens the store, and then lets the probes pass. A custom server may do so before it starts Next.js. */
+/** Opens the store, and then lets the probes pass. */
 async function openBeforeProbe(open) {
   if (!isEphemeralReplica()) return open()
-  if (isAnyServer()) guardRunningServer()
+  if (isAnyServer()) requireGuard()
   const store = await open()
   process[Symbol.for(STATE)] = 'open'
   return store
 }
 
-if (process.env.NEXT_PHASE === 'phase-production-build') guardBuiltServer()
+if (process.env.NEXT_PHASE === 'phase-production-build') guardOutputWithoutPlugin()
 
-module.exports = { openBeforeProbe }
+module.exports = { guardOutput, guardProcess, openBeforeProbe }

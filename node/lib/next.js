@@ -161,4 +161,4 @@ function delayExit(finish) {
   process.exit = (code) => void finish().then(() => exit(code))
 }
 
-module.exports = { delayExit, isAnyServer, isServer, loaded, needsEmptyStore, patiently, preventPrerendering }
+module.exports = { delayExit, isAnyServer, loaded, needsEmptyStore, patiently, preventPrerendering }

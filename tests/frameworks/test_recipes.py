@@ -30,8 +30,10 @@ HERE = Path(__file__).resolve().parent
 TOP = HERE.parents[1]
 GUIDE = (TOP / "docs/guides/frameworks.md").read_text()
 FILES = dict(re.findall(r"^```(?:tsx?|py)\n(?://|#) (\S+)\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL))
-LAZY_FILES = ["next.config.ts", "db.ts", "app/visits/route.ts"]
-NEXT_FILES = [*LAZY_FILES, "instrumentation.ts"]
+NEXT_FILES = ["next.config.ts", "db.ts", "app/visits/route.ts", "instrumentation.ts"]
+WITHOUT_PLUGIN = "export default { serverExternalPackages: ['ringkeep'], output: 'standalone' }"
+#: No build loads the store for this route.
+DYNAMIC_ROUTE = "export const POST = async () => Response.json(await (await import('../../db')).db.incr('visits'))"
 CUSTOM_SERVER = """const app = require('next')({ dev: false })
 app.prepare().then(() => require('node:http').createServer(app.getRequestHandler()).listen(process.env.PORT, process.env.HOST))"""
 NEXT = ["node", "node_modules/next/dist/bin/next"]
@@ -125,7 +127,7 @@ class Site:
             (self.folder / name).write_text(FILES[name])
 
     def configure_next(self, option: str) -> None:
-        (self.folder / "next.config.ts").write_text(FILES["next.config.ts"].replace("{", "{ " + option))
+        (self.folder / "next.config.ts").write_text(FILES["next.config.ts"].replace("({", "({ " + option))
 
     def start(self, command: list[str], **variables: str) -> Server:
         self.servers.append(Server(self.folder, command, variables))
@@ -185,9 +187,22 @@ def test_the_standalone_output_of_next_survives_a_deployment(site: Site, option:
         assert b"6 visits" in page.read()
 
 
-@pytest.mark.parametrize(("bundler", "files"), [("--turbopack", NEXT_FILES), ("--turbopack", LAZY_FILES), ("--webpack", LAZY_FILES)])
-def test_an_ephemeral_replica_of_next_passes_no_probe_before_its_store_is_open(site: Site, bundler: str, files: list[str]) -> None:
-    site.write(*files)
+@pytest.mark.parametrize(
+    ("bundler", "changes"),
+    [
+        ("--turbopack", {"app/visits/route.ts": DYNAMIC_ROUTE}),
+        ("--webpack", {"app/visits/route.ts": DYNAMIC_ROUTE, "instrumentation.ts": None}),
+        ("--turbopack", {"next.config.ts": WITHOUT_PLUGIN, "instrumentation.ts": None}),
+    ],
+)
+def test_an_ephemeral_replica_of_next_passes_no_probe_before_its_store_is_open(
+    site: Site, bundler: str, changes: dict[str, str | None]
+) -> None:
+    site.write(*(name for name in NEXT_FILES if name not in changes))
+    for name, text in changes.items():
+        if text is not None:
+            site.write(name)
+            (site.folder / name).write_text(text)
     (site.folder / "custom.js").write_text(CUSTOM_SERVER)
     (site.folder / "public").mkdir()
     (site.folder / "public/health").write_text("ok")
@@ -207,16 +222,19 @@ def test_an_ephemeral_replica_of_next_passes_no_probe_before_its_store_is_open(s
         assert alone.visit() == 1
 
 
-def test_next_refuses_a_late_ephemeral_store_that_its_build_has_not_seen(site: Site) -> None:
-    site.write(*LAZY_FILES)
-    (site.folder / "app/visits/route.ts").write_text("export const POST = async () => Response.json(await import('../../db'))")
+def test_next_refuses_an_ephemeral_store_without_the_plugin(site: Site) -> None:
+    site.write("db.ts", "app/visits/route.ts")
+    (site.folder / "next.config.ts").write_text(WITHOUT_PLUGIN)
+    (site.folder / "app/visits/route.ts").write_text(DYNAMIC_ROUTE)
+    (site.folder / "custom.js").write_text(CUSTOM_SERVER)
     run(site.folder, *NEXT, "build")
-    server = site.start_replica(["node", ".next/standalone/server.js"])
-    until(server.answers)
-    with pytest.raises(urllib.error.HTTPError):
-        server.visit()
-    assert "instrumentation.ts" in server.log.read_text()
-    assert server.probe() == 503
+    for command in (["node", ".next/standalone/server.js"], ["node", "custom.js"]):
+        server = site.start_replica(command)
+        until(server.answers)
+        with pytest.raises(urllib.error.HTTPError):
+            server.visit()
+        assert "could lose all data. Wrap next.config in withRingkeep" in server.log.read_text()
+        assert server.probe() == 503
 
 
 @pytest.mark.parametrize(
