@@ -36,7 +36,7 @@ impl BucketHandle {
     pub fn with_siblings(self) -> Result<Self> {
         Ok(Self::new(
             &self.0.inner,
-            self.bucket()?.clone().with_siblings(),
+            Bucket::clone(&self.bucket()?.eventual()),
         ))
     }
 
@@ -140,7 +140,9 @@ impl BucketHandle {
         timeout: Option<Duration>,
         retry: Option<&str>,
     ) -> Result<TransactionHandle> {
-        let begun = self.bucket().and_then(|bucket| bucket.begin(timeout));
+        let begun = self
+            .bucket()
+            .and_then(|bucket| bucket.strong().begin(timeout));
         let begun = begun.map_err(|error| repeated(retry, error).during(operation))?;
         Ok(TransactionHandle::new(
             &self.0.inner,
@@ -165,7 +167,7 @@ impl BucketHandle {
         options: LockOptions,
     ) -> impl Future<Output = Result<LockHandle>> + use<> {
         let inner = Arc::clone(&self.0.inner);
-        let mut acquire = bucket.lock(key);
+        let mut acquire = bucket.strong().lock(key);
         async move {
             let ttl = options.ttl().map_err(|error| error.during("lock"))?;
             let wait = options.wait().map_err(|error| error.during("lock"))?;
@@ -192,7 +194,7 @@ impl BucketHandle {
         let inner = Arc::clone(&self.0.inner);
         let bucket = bucket.clone();
         async move {
-            Ok(match bucket.get_or_lock(key, wait).await? {
+            Ok(match bucket.strong().get_or_lock(key, wait).await? {
                 Cached::Value(value) => Reply::Value(Some(value)),
                 Cached::Missing(lock) => Reply::Lock(LockHandle::new(&inner, lock)),
             })

@@ -117,14 +117,14 @@ impl BucketHandle {
             Operation::Delete { key, options } =>
                 self.write(options.retry.clone(), |bucket| bucket.delete(key).options(options)),
             Operation::Incr { key, by, options } =>
-                self.write(options.retry.clone(), |bucket| bucket.incr(key, by).options(options)),
+                self.write(options.retry.clone(), |bucket| bucket.strong().incr(key, by).options(options)),
             Operation::Append { key, value, options } =>
-                self.write(options.retry.clone(), |bucket| bucket.append(key, value).options(options)),
+                self.write(options.retry.clone(), |bucket| bucket.strong().append(key, value).options(options)),
             Operation::Touch { key, ttl, options } =>
-                self.write(options.retry.clone(), |bucket| bucket.touch(key, ttl).options(options)),
+                self.write(options.retry.clone(), |bucket| bucket.strong().touch(key, ttl).options(options)),
             Operation::RateLimit { key, limit, per, cost, options } =>
                 self.write(options.retry.clone(), |bucket| {
-                    let call = bucket.rate_limit(key, limit, per).cost(cost).options(options);
+                    let call = bucket.strong().rate_limit(key, limit, per).cost(cost).options(options);
                     async move {
                         let result = call.await?;
                         Ok(("RateLimit", vec![result.allowed.into(), result.remaining.into(), result.retry_after.into()]))
@@ -133,13 +133,13 @@ impl BucketHandle {
             Operation::Publish { channel, value, options } =>
                 self.write(None, |bucket| publish(bucket, channel, value, &options)),
             Operation::DeleteQueue { queue, options } =>
-                self.write(None, |bucket| bucket.delete_queue(queue, options.timeout)),
+                self.write(None, |bucket| bucket.strong().delete_queue(queue, options.timeout)),
             Operation::Count { options } =>
                 self.read(|bucket| bucket.count(options)),
             Operation::Clear { options } =>
                 self.write(None, |bucket| bucket.clear(options)),
             Operation::ReadToMerge { key, options } =>
-                self.read(|bucket| bucket.read_to_merge(key, &options)),
+                self.read(|bucket| bucket.eventual().read_to_merge(key, &options)),
             Operation::GetMany { keys, options } =>
                 self.read(|bucket| each(bucket.get_many(keys).options(options))),
             Operation::ReadMany { keys, options } =>
@@ -151,19 +151,19 @@ impl BucketHandle {
             Operation::GetOrLock { key, wait } =>
                 self.read(|bucket| self.get_or_lock(bucket, key, wait)),
             Operation::Push { queue, value, delay, traceparent, options } =>
-                self.write(options.retry.clone(), |bucket| bucket.queue(queue).push(value).delay(delay.unwrap_or_default()).traceparent(traceparent).options(options)),
+                self.write(options.retry.clone(), |bucket| bucket.strong().queue(queue).push(value).delay(delay.unwrap_or_default()).traceparent(traceparent).options(options)),
             Operation::Claim { queue, ttl, wait, max_attempts, backoff } =>
-                self.write(None, |bucket| self.claim(jobs::request(bucket.queue(queue), ttl, max_attempts, backoff), wait)),
+                self.write(None, |bucket| self.claim(jobs::request(bucket.strong().queue(queue), ttl, max_attempts, backoff), wait)),
             Operation::NextJob { queue, ttl, wait, max_attempts, backoff } =>
-                self.write(None, |bucket| self.next_job(jobs::request(bucket.queue(queue), ttl, max_attempts, backoff), wait)),
+                self.write(None, |bucket| self.next_job(jobs::request(bucket.strong().queue(queue), ttl, max_attempts, backoff), wait)),
             Operation::QueueStats { queue } =>
-                self.read(|bucket| jobs::stats(bucket.queue(queue))),
+                self.read(|bucket| jobs::stats(bucket.strong().queue(queue))),
             Operation::DeadJobs { queue, after } =>
-                self.read(|bucket| jobs::dead(bucket.queue(queue), after)),
+                self.read(|bucket| jobs::dead(bucket.strong().queue(queue), after)),
             Operation::RequeueJob { queue, job } =>
-                self.write(None, |bucket| jobs::requeue(bucket.queue(queue), job)),
+                self.write(None, |bucket| jobs::requeue(bucket.strong().queue(queue), job)),
             Operation::DiscardJob { queue, job } =>
-                self.write(None, |bucket| jobs::discard(bucket.queue(queue), job)),
+                self.write(None, |bucket| jobs::discard(bucket.strong().queue(queue), job)),
             Operation::Watch { key, prefix, timeout } =>
                 self.read(|bucket| self.watch(bucket, key, prefix, timeout)),
             Operation::Subscribe { channel } =>

@@ -18,10 +18,10 @@ pub use ringkeep_ring::{
 pub use ringkeep_store::remote::Client;
 pub use ringkeep_store::{
     AdminOperation, BackupOptions, Bucket, Cached, Change, Claim, ClusterEvent, ClusterEvents,
-    Condition, Context, DeadJob, Entry, EventsRequest, Explanation, Jobs, Lock, MemberInfo,
-    Message, Mirror, MirrorOptions, Queue, QueueStats, RateLimit, ReadOptions, Receipt,
-    RestoreOptions, Scan, ScanItem, ScanOptions, Status, Store, Subscription, Task, TaskId,
-    Transaction, Ttl, Value, Version, Watch, WatchOptions, WriteOptions,
+    Condition, Context, DeadJob, Entry, EventsRequest, EventualBucket, Explanation, Jobs, Lock,
+    MemberInfo, Message, Mirror, MirrorOptions, Queue, QueueStats, RateLimit, ReadOptions, Receipt,
+    RestoreOptions, Scan, ScanItem, ScanOptions, Status, Store, StrongBucket, Subscription, Task,
+    TaskId, Transaction, Ttl, Value, Version, Watch, WatchOptions, WriteOptions,
 };
 
 /// Runs the samples of the guide for Rust as documentation tests.

@@ -1,6 +1,7 @@
 //! Bucket handles. Each operation takes the settings of the bucket from the current topology.
 
 use std::num::NonZeroU32;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -22,15 +23,38 @@ use ringkeep_peers::{Caller, TransactRequest, no_cluster};
 use ringkeep_ring::need_of;
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, RequestedLevel, Resolver, Topology};
 
-/// A named keyspace of a store. Cheap to clone.
+/// A named keyspace of a store, with the operations of both kinds. [`strong`](Self::strong) and
+/// [`eventual`](Self::eventual) add the others. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub(crate) store: Arc<StoreInner>,
     name: Arc<Name>,
-    /// Whether operations fail if the bucket is strong.
-    with_siblings: bool,
+    /// If set, operations fail on a bucket of the other kind.
+    kind: Option<Kind>,
     /// Set for a client of a port.
     reply_bytes_max: Option<NonZeroU32>,
+}
+
+/// A [`Bucket`] that is known to be strong: with counters, locks, queues and transactions. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct StrongBucket(pub(crate) Bucket);
+
+/// A [`Bucket`] that is known to be eventual: its keys can have siblings. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct EventualBucket(Bucket);
+
+impl Deref for StrongBucket {
+    type Target = Bucket;
+    fn deref(&self) -> &Bucket {
+        &self.0
+    }
+}
+
+impl Deref for EventualBucket {
+    type Target = Bucket;
+    fn deref(&self) -> &Bucket {
+        &self.0
+    }
 }
 
 /// The name of a bucket, and the id that it had last time. A bucket that is created again gets another one.
@@ -48,18 +72,27 @@ impl Bucket {
                 text: name.into(),
                 last_id: AtomicU32::new(0),
             }),
-            with_siblings: false,
+            kind: None,
             reply_bytes_max: None,
         }
     }
 
-    /// Returns a handle for callers that merge siblings themselves. Its operations fail if the bucket is
-    /// strong.
+    /// Returns a handle with the atomic operations. All its operations fail if the bucket is eventual.
     #[must_use]
-    pub fn with_siblings(self) -> Self {
+    pub fn strong(&self) -> StrongBucket {
+        StrongBucket(self.of_kind(Kind::Strong))
+    }
+
+    /// Returns a handle that can merge siblings. All its operations fail if the bucket is strong.
+    #[must_use]
+    pub fn eventual(&self) -> EventualBucket {
+        EventualBucket(self.of_kind(Kind::Eventual))
+    }
+
+    fn of_kind(&self, kind: Kind) -> Self {
         Self {
-            with_siblings: true,
-            ..self
+            kind: Some(kind),
+            ..self.clone()
         }
     }
 
@@ -112,28 +145,6 @@ impl Bucket {
         Delete::new(self.clone(), key.into())
     }
 
-    /// Reads all live siblings, combines them with `merge` and writes the result with their context. `None`
-    /// deletes the key. Only in eventual buckets.
-    pub fn merge<F>(&self, key: impl Into<Bytes>, merge: F) -> Merge<F>
-    where
-        F: FnOnce(&[Value]) -> Result<Option<Bytes>> + Send + 'static,
-    {
-        Merge::new(self.clone(), key.into(), merge)
-    }
-
-    /// Does the first half of a `merge`: reads all siblings, with the options of the write. The caller then
-    /// writes the merged value with the context.
-    pub fn read_to_merge(&self, key: impl Into<Bytes>, write: &WriteOptions) -> Read {
-        let options = ReadOptions {
-            consistency: write.consistency,
-            r: None,
-            timeout: write.timeout,
-            sloppy: write.sloppy,
-            event_loop: write.event_loop,
-        };
-        self.clone().with_siblings().read(key).options(options)
-    }
-
     /// Gets several keys concurrently. Returns one result per key, in their order.
     pub fn get_many(&self, keys: impl IntoIterator<Item = impl Into<Bytes>>) -> GetMany {
         GetMany::new(self.clone(), keys.into_iter().map(Into::into).collect())
@@ -165,7 +176,7 @@ impl Bucket {
         Scan::new(self.clone(), options)
     }
 
-    /// Finds the bucket in a topology. Fails if it does not exist, or if it is strong and the caller needs siblings.
+    /// Finds the bucket in a topology. Fails if it does not exist, or has another kind than this handle.
     pub(crate) fn find<'a>(&self, topology: &'a Topology) -> Result<&'a BucketSettings> {
         let Name { text, last_id } = &*self.name;
         let known = topology
@@ -183,12 +194,10 @@ impl Bucket {
                 format!("bucket {text:?} does not exist: create it first"),
             )
         })?;
-        if self.with_siblings && settings.kind == Kind::Strong {
-            return Err(Error::invalid(
-                "a strong bucket has no siblings to merge or resolve: use update to change its values",
-            ));
+        match self.kind {
+            Some(kind) if kind != settings.kind => Err(wrong_kind(settings.kind)),
+            _ => Ok(settings),
         }
-        Ok(settings)
     }
 
     /// Looks up the bucket's current settings. Fails without a topology, and as `find` does.
@@ -301,6 +310,43 @@ impl Bucket {
     pub(crate) fn check_write(options: &WriteOptions) -> Result<()> {
         level("w", options.consistency, options.w, u32::MAX).map(drop)
     }
+}
+
+impl EventualBucket {
+    /// Reads all live siblings, combines them with `merge` and writes the result with their context. `None`
+    /// deletes the key.
+    pub fn merge<F>(&self, key: impl Into<Bytes>, merge: F) -> Merge<F>
+    where
+        F: FnOnce(&[Value]) -> Result<Option<Bytes>> + Send + 'static,
+    {
+        Merge::new(self.clone(), key.into(), merge)
+    }
+
+    /// Does the first half of a `merge`: reads all siblings, with the options of the write. The caller then
+    /// writes the merged value with the context.
+    pub fn read_to_merge(&self, key: impl Into<Bytes>, write: &WriteOptions) -> Read {
+        let options = ReadOptions {
+            consistency: write.consistency,
+            r: None,
+            timeout: write.timeout,
+            sloppy: write.sloppy,
+            event_loop: write.event_loop,
+        };
+        self.read(key).options(options)
+    }
+}
+
+/// The error of an operation that a bucket of this kind lacks.
+pub(crate) fn wrong_kind(kind: Kind) -> Error {
+    Error::invalid(match kind {
+        Kind::Strong => {
+            "a strong bucket has no siblings to merge or resolve: use update to change its values"
+        }
+        Kind::Eventual => {
+            "atomic updates, locks, queues and rate limits need a strong bucket; this one is eventual. Create it with \
+            kind=strong"
+        }
+    })
 }
 
 /// Returns the bucket's level. The default bucket has none, so that the store's defaults apply to it.

@@ -34,7 +34,7 @@ pub use admin::{MemberInfo, MemberStatus, Status};
 pub use backend::{Backend, Control, Readiness};
 pub use backup::{load_archived, open_archive};
 pub use batches::{Replied, run_together};
-pub use bucket::Bucket;
+pub use bucket::{Bucket, EventualBucket, StrongBucket};
 pub use clear::Clear;
 pub use context::Context;
 pub use count::Count;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::Instrument;
 
-use super::bucket::{Bucket, Resolved, caller};
+use super::bucket::{Bucket, EventualBucket, Resolved, caller};
 use super::context::Context;
 use super::entry::{Entry, Receipt, Value};
 use super::many::{self, each};
@@ -155,10 +155,10 @@ pub struct Delete {
     options: WriteOptions,
 }
 
-/// See [`Bucket::merge`].
+/// See [`EventualBucket::merge`].
 #[derive(Debug)]
 pub struct Merge<F> {
-    bucket: Bucket,
+    bucket: EventualBucket,
     key: Bytes,
     merge: F,
     options: WriteOptions,
@@ -239,7 +239,7 @@ impl Delete {
 }
 
 impl<F> Merge<F> {
-    pub(super) fn new(bucket: Bucket, key: Bytes, merge: F) -> Self {
+    pub(super) fn new(bucket: EventualBucket, key: Bytes, merge: F) -> Self {
         Self {
             bucket,
             key,

@@ -12,7 +12,7 @@ use tracing::Instrument;
 
 use super::backend::Backend;
 use super::batches::Replied;
-use super::bucket::{Bucket, Resolved, caller};
+use super::bucket::{Bucket, Resolved, StrongBucket, caller, wrong_kind};
 use super::context::Context;
 use super::driver::Effect;
 use super::entry::{Entry, Receipt, Value};
@@ -173,9 +173,7 @@ pub(super) fn transact<'a>(
     let written_in = changes_data(calls.iter()).then(|| Arc::clone(&resolved.topology));
     let checked = match resolved.kind {
         Kind::Strong => check_calls(bucket, &calls).and_then(|()| check_fits_frame(bucket, &calls)),
-        Kind::Eventual => Err(only_strong(
-            "atomic updates, locks, queues and rate limits need a strong bucket",
-        )),
+        Kind::Eventual => Err(wrong_kind(Kind::Eventual)),
     };
     // This is no async function, because its future would hold the request twice.
     let doing = checked.map(|()| {
@@ -291,7 +289,7 @@ pub(super) fn entry(resolved: &Resolved, key: Bytes, found: Option<FoundValue>) 
     }
 }
 
-/// See [`Bucket::incr`].
+/// See [`StrongBucket::incr`].
 #[derive(Debug)]
 pub struct Incr {
     bucket: Bucket,
@@ -300,7 +298,7 @@ pub struct Incr {
     options: WriteOptions,
 }
 
-/// See [`Bucket::append`].
+/// See [`StrongBucket::append`].
 #[derive(Debug)]
 pub struct Append {
     bucket: Bucket,
@@ -309,7 +307,7 @@ pub struct Append {
     options: WriteOptions,
 }
 
-/// See [`Bucket::touch`].
+/// See [`StrongBucket::touch`].
 #[derive(Debug)]
 pub struct Touch {
     bucket: Bucket,
@@ -318,10 +316,10 @@ pub struct Touch {
     options: WriteOptions,
 }
 
-/// See [`Bucket::update`].
+/// See [`StrongBucket::update`].
 #[derive(Debug)]
 pub struct Update<F> {
-    bucket: Bucket,
+    bucket: StrongBucket,
     key: Bytes,
     change: F,
     options: WriteOptions,
@@ -332,12 +330,12 @@ change_options!(Append);
 change_options!(Touch);
 change_options!(Update<F>);
 
-impl Bucket {
+impl StrongBucket {
     /// Adds to a decimal integer and returns the sum. An absent key counts as 0. An existing value
-    /// keeps its expiry. Only in strong buckets.
+    /// keeps its expiry.
     pub fn incr(&self, key: impl Into<Bytes>, by: i64) -> Incr {
         Incr {
-            bucket: self.clone(),
+            bucket: self.0.clone(),
             key: key.into(),
             by,
             options: WriteOptions::default(),
@@ -345,10 +343,10 @@ impl Bucket {
     }
 
     /// Appends to a value and returns its new length in bytes. An absent key counts as empty. An
-    /// existing value keeps its expiry. Only in strong buckets.
+    /// existing value keeps its expiry.
     pub fn append(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Append {
         Append {
-            bucket: self.clone(),
+            bucket: self.0.clone(),
             key: key.into(),
             value: value.into(),
             options: WriteOptions::default(),
@@ -356,10 +354,10 @@ impl Bucket {
     }
 
     /// Gives a value a new time to live, without sending the value. Zero means that it never expires. The value
-    /// gets a new version. Returns whether the key exists. Ignores the option `ttl`. Only in strong buckets.
+    /// gets a new version. Returns whether the key exists. Ignores the option `ttl`.
     pub fn touch(&self, key: impl Into<Bytes>, ttl: Duration) -> Touch {
         Touch {
-            bucket: self.clone(),
+            bucket: self.0.clone(),
             key: key.into(),
             ttl,
             options: WriteOptions::default(),
@@ -370,7 +368,7 @@ impl Bucket {
     /// absent, and returns the new one, or `None` to delete the key. If another writer changes the
     /// key meanwhile, `change` runs again. An existing value keeps its expiry, unless `ttl` is given. Returns
     /// the new value. If a [retry](Update::retry) finds that
-    /// the first call has taken effect, it returns the present value. Only in strong buckets.
+    /// the first call has taken effect, it returns the present value.
     pub fn update<F>(&self, key: impl Into<Bytes>, change: F) -> Update<F>
     where
         F: FnMut(Option<&Bytes>) -> Result<Option<Bytes>> + Send + 'static,
@@ -382,7 +380,9 @@ impl Bucket {
             options: WriteOptions::default(),
         }
     }
+}
 
+impl Bucket {
     /// Like `get` without options, but only if the value is at hand: this node is the only owner of a strong bucket's
     /// key. It needs no future and no runtime.
     #[must_use]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, StrongBucket};
 use super::entry::Entry;
 use super::options::{Ttl, after_retry, expiry, milliseconds};
 use super::strong::{entry, transact};
@@ -31,10 +31,10 @@ const RESERVED_MAX: usize = 16;
 /// Up to this many earlier reads are checked with each read. With more, a read first tries to do without.
 const CHECKED_AT_ONCE: usize = 8;
 
-impl Bucket {
+impl StrongBucket {
     /// Runs `steps`, then writes all of its changes atomically. All of its reads come from one snapshot. If
     /// another writer changes a key that it has read, it runs again. All keys need the same `{tag}`, unless the
-    /// bucket is colocated. Only in strong buckets.
+    /// bucket is colocated.
     ///
     /// # Errors
     /// The error of `steps`, in which case nothing is written. `Timeout` if conflicts continue
@@ -76,7 +76,7 @@ impl Bucket {
     /// `InvalidArgument` if the timeout is out of range.
     pub fn begin(&self, timeout: Option<Duration>) -> Result<Transaction> {
         Ok(Transaction {
-            bucket: self.clone(),
+            bucket: self.0.clone(),
             deadline: self.deadline(timeout)?,
             operation: "transaction",
             steps: Mutex::new(Steps::new(BACKOFF, Duration::ZERO)),
@@ -87,7 +87,7 @@ impl Bucket {
     }
 }
 
-/// Reads and writes that take effect atomically. See [`Bucket::transaction`]. Operations may overlap:
+/// Reads and writes that take effect atomically. See [`StrongBucket::transaction`]. Operations may overlap:
 /// each waits for those that began before it.
 ///
 /// After a commit, the transaction has ended, unless a conflict has emptied it. All operations then

@@ -39,6 +39,7 @@ pub async fn queues(store: &Store, bucket: Option<&str>, limit: usize) -> Result
     for bucket in buckets {
         for (name, stats) in store
             .bucket(&bucket)
+            .strong()
             .queues((limit - rows.len()) as u64)
             .await?
         {

@@ -387,6 +387,7 @@ async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Ref
             let job: OfJob = parse_json(body)?;
             let queue = node
                 .bucket(&job.bucket)
+                .strong()
                 .queue(of_digits("key_hex", &job.key_hex)?);
             let was_dead = match endpoint {
                 Endpoint::RequeueJob => queue.requeue(&job.id).await?,
@@ -501,7 +502,7 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
         ),
         Endpoint::Size => answer::json(ok, &data::size(&bucket, query.after()?).await?),
         Endpoint::DeadJobs => {
-            let queue = bucket.queue(query.key()?);
+            let queue = bucket.strong().queue(query.key()?);
             answer::json(
                 ok,
                 &data::dead_jobs(&queue, query.after_id.as_deref()).await?,

@@ -188,6 +188,7 @@ async fn order(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
         if let Ok(node) = cluster.node(index) {
             let number = node
                 .default_bucket()
+                .strong()
                 .incr("orders", 1)
                 .timeout(TIMEOUT)
                 .await;
@@ -225,7 +226,10 @@ async fn shop(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
                     items.into_iter().collect::<Vec<_>>().join(&b',').into(),
                 ))
             };
-            let changing = node.bucket("carts").merge(format!("cart {cart}"), merge);
+            let changing = node
+                .bucket("carts")
+                .eventual()
+                .merge(format!("cart {cart}"), merge);
             let changed = changing.consistency(Consistency::One).await.is_ok();
             if changed || cluster.node(index).is_ok() {
                 customers.carts.count(changed);

@@ -390,6 +390,7 @@ pub(super) async fn incr(client: Client, out: Output, incr: Incr) -> Outcome {
     };
     let sum = client
         .bucket(&incr.bucket)
+        .strong()
         .incr(incr.key, incr.by)
         .options(options)
         .await?;
@@ -410,6 +411,7 @@ pub(super) async fn append(client: Client, out: Output, append: Append) -> Outco
     let value = input(append.value)?;
     let length = client
         .bucket(&append.bucket)
+        .strong()
         .append(append.key, value)
         .options(options)
         .await?;

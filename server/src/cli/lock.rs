@@ -107,6 +107,7 @@ impl Lock {
     async fn acquire(&self, client: &Client) -> Result<ringkeep::Lock, Failure> {
         let lock = client
             .bucket(&self.bucket)
+            .strong()
             .lock(self.name.clone())
             .ttl(self.ttl)
             .permits(self.permits);

@@ -95,7 +95,7 @@ impl DeadJobs {
 
 pub(super) async fn run(client: Client, out: Output, wanted: &Queues) -> Outcome {
     let bucket = client.bucket(wanted.bucket.as_deref().unwrap_or("default"));
-    let named = |name: &String| bucket.queue(name.clone());
+    let named = |name: &String| bucket.strong().queue(name.clone());
     match &wanted.command {
         None => list_queues(client, out, wanted).await,
         Some(JobCommand::Dead { queue }) => {

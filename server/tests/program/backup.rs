@@ -66,7 +66,7 @@ async fn transfer(bank: &Bucket, number: u64) -> bool {
         }
         Ok(())
     };
-    bank.transaction(steps).await.is_ok()
+    bank.strong().transaction(steps).await.is_ok()
 }
 
 /// Makes this many transfers with each of four writers.
@@ -255,7 +255,7 @@ async fn a_backup_restores_settings_siblings_expiry_times_and_counters_with_grea
         .ok();
     old.run(&["put", "ada", "token", "-b", "sessions"]).ok();
     old.run(&["keys", "incr", "visits"]).ok();
-    let bucket = connect(&old).await.default_bucket();
+    let bucket = connect(&old).await.default_bucket().strong();
     bucket
         .put(&b"\xff\x00"[..], Bytes::from(vec![0xfe; 8 << 20]))
         .await
@@ -282,6 +282,7 @@ async fn a_backup_restores_settings_siblings_expiry_times_and_counters_with_grea
     let first = connect(&new)
         .await
         .default_bucket()
+        .strong()
         .lock("leader")
         .await
         .unwrap()

@@ -804,12 +804,19 @@ async fn queues_are_shown_and_come_back_from_a_backup_file() {
     for value in ["one", "two"] {
         client
             .default_bucket()
+            .strong()
             .queue("mail")
             .push(value)
             .await
             .unwrap();
     }
-    let _held = client.default_bucket().queue("mail").claim().await.unwrap();
+    let _held = client
+        .default_bucket()
+        .strong()
+        .queue("mail")
+        .claim()
+        .await
+        .unwrap();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup").display().to_string();
     old.run(&["cluster", "backup", &file]).ok();
@@ -818,6 +825,7 @@ async fn queues_are_shown_and_come_back_from_a_backup_file() {
         .await
         .unwrap()
         .default_bucket()
+        .strong()
         .queue("mail");
     used.push("old").await.unwrap();
     contains(

@@ -11,7 +11,11 @@ use crate::serving::{PROGRAM, Serving};
 
 /// Lets two jobs of the queue `mail` die.
 pub(crate) async fn add_dead_jobs(store: &Store) {
-    let mail = store.default_bucket().queue("mail").max_attempts(1);
+    let mail = store
+        .default_bucket()
+        .strong()
+        .queue("mail")
+        .max_attempts(1);
     for value in [r#"{"to": "ada@example.com"}"#, "\x1b[2J"] {
         mail.push(value).await.unwrap();
         let job = mail.claim().await.unwrap().unwrap();

@@ -473,7 +473,11 @@ impl Deployment {
                 .entry(counter.clone())
                 .or_default()
                 .1 += 1;
-            let result = store.default_bucket().incr(counter.clone(), 1).await;
+            let result = store
+                .default_bucket()
+                .strong()
+                .incr(counter.clone(), 1)
+                .await;
             let mut state = self.state.lock();
             let (least, most) = state.counted.entry(counter).or_default();
             *least += i64::from(result.is_ok());
@@ -520,6 +524,7 @@ impl Deployment {
         for (counter, (least, _)) in counted {
             let value = store
                 .default_bucket()
+                .strong()
                 .incr(counter.clone(), 0)
                 .await
                 .expect("the counter is read");

@@ -334,7 +334,7 @@ impl Journal {
     /// Those of the transaction.
     pub async fn turn(&self, store: &Store, wheel: Wheel) -> Result<()> {
         let least = self.notes.lock().least_count(wheel);
-        let transaction = store.bucket(wheel.bucket).begin(None)?;
+        let transaction = store.bucket(wheel.bucket).strong().begin(None)?;
         let before = transaction.get(wheel.count_key()).await?;
         let count = number_in(before.as_ref())? + 1;
         transaction.put(wheel.count_key(), count.to_string());
@@ -358,7 +358,7 @@ impl Journal {
 
     async fn take_lock(&self, store: &Store) -> Result<()> {
         let earlier = self.notes.lock().fences.clone();
-        let bucket = store.default_bucket();
+        let bucket = store.default_bucket().strong();
         let ttl = Duration::from_secs(2);
         let lock = bucket.lock("lock").ttl(ttl).wait(ttl / 10).await?;
         let fence = lock.fence().number();
@@ -433,7 +433,7 @@ impl Journal {
 
     async fn check_wheel(&self, store: &Store, wheel: Wheel) -> Result<Option<String>> {
         let least = self.notes.lock().least_count(wheel);
-        let bucket = store.bucket(wheel.bucket);
+        let bucket = store.bucket(wheel.bucket).strong();
         let read = bucket.transaction(async |transaction| {
             let count = number_in(transaction.get(wheel.count_key()).await?.as_ref())?;
             let mut slots = BTreeMap::new();

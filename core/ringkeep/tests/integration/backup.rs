@@ -273,7 +273,7 @@ async fn a_restore_writes_only_what_differs_and_a_lock_stays_with_its_holder() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
     let node = cluster.node(0).unwrap();
-    let kv = node.default_bucket();
+    let kv = node.default_bucket().strong();
     for key in ["changed", "deleted", "same"] {
         kv.put(key, "good").await.unwrap();
     }

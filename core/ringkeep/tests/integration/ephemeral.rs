@@ -115,7 +115,12 @@ async fn a_removed_node_joins_again_while_its_processes_keep_their_handles() {
     .await;
     for worker in &workers {
         worker.ready(Some(TIMEOUT)).await.unwrap();
-        worker.default_bucket().incr("count", 1).await.unwrap();
+        worker
+            .default_bucket()
+            .strong()
+            .incr("count", 1)
+            .await
+            .unwrap();
     }
     assert!(
         workers[1].node().is_none(),
@@ -124,7 +129,12 @@ async fn a_removed_node_joins_again_while_its_processes_keep_their_handles() {
     assert_eq!(workers[0].address(), address);
     first.close(Some(TIMEOUT)).await.unwrap();
     assert_eq!(
-        workers[1].default_bucket().incr("count", 1).await.unwrap(),
+        workers[1]
+            .default_bucket()
+            .strong()
+            .incr("count", 1)
+            .await
+            .unwrap(),
         3
     );
 }

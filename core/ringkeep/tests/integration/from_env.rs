@@ -37,7 +37,12 @@ async fn the_variables_decide_between_a_shared_node_a_member_and_a_client() {
     .await;
     for (store, count) in [&first, &worker, &member, &client].into_iter().zip(1..) {
         assert_eq!(
-            store.default_bucket().incr("visits", 1).await.unwrap(),
+            store
+                .default_bucket()
+                .strong()
+                .incr("visits", 1)
+                .await
+                .unwrap(),
             count
         );
     }

@@ -177,7 +177,7 @@ async fn a_lock_is_held_in_the_restored_cluster_only_if_the_archive_has_it() {
     let mut site = Site::new(Kind::Strong);
     let old = site.open().await;
     let client = connect(&old).await;
-    let db = client.default_bucket();
+    let db = client.default_bucket().strong();
     let kept = db.lock("kept").ttl(TTL).await.unwrap();
     let old = site.save_archive(old).await;
     client.ready(Some(TIMEOUT)).await.unwrap();
@@ -187,7 +187,7 @@ async fn a_lock_is_held_in_the_restored_cluster_only_if_the_archive_has_it() {
     client.ready(Some(TIMEOUT)).await.unwrap();
     assert_eq!(lost.check().unwrap_err().kind(), ErrorKind::ConditionFailed);
     let try_lock = async |key: &'static str| {
-        let attempt = new.default_bucket().lock(key).wait(Duration::ZERO);
+        let attempt = new.default_bucket().strong().lock(key).wait(Duration::ZERO);
         attempt.await
     };
     assert!(try_lock("lost").await.unwrap().fence() > lost.fence());
@@ -208,7 +208,7 @@ async fn a_client_at_a_socket_follows_its_node_into_the_restored_cluster() {
     let old = attach().await;
     let socket = socket_in(&site.path("data")).unwrap();
     let worker = Client::at_socket(&socket, patient(), env()).unwrap();
-    let db = worker.default_bucket();
+    let db = worker.default_bucket().strong();
     assert_eq!(db.incr("count", 1).await.unwrap(), 1);
     old.close(Some(TIMEOUT)).await.unwrap();
     std::fs::remove_dir_all(site.path("data")).unwrap();

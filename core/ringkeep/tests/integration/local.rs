@@ -48,7 +48,7 @@ async fn local_operations_finish_on_the_callers_thread() {
     assert_eq!(at_once(db.get("nobody")).unwrap(), None);
     at_once(db.delete("user:1")).unwrap();
     assert_eq!(at_once(db.get("user:1")).unwrap(), None);
-    let merged = at_once(db.merge("n", |siblings| {
+    let merged = at_once(db.eventual().merge("n", |siblings| {
         assert!(siblings.is_empty());
         Ok(Some(Bytes::from("1")))
     }));
@@ -85,7 +85,7 @@ async fn other_tasks_run_while_local_operations_follow_each_other() {
 async fn operations_on_a_strong_bucket_finish_on_an_event_loops_thread() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(Settings::default(), env).await.unwrap();
-    let db = node.default_bucket();
+    let db = node.default_bucket().strong();
     let read = ReadOptions {
         event_loop: true,
         ..ReadOptions::default()
@@ -391,7 +391,7 @@ async fn a_slow_forwarded_request_is_logged_by_both_members_with_one_id() {
 async fn the_futures_of_frequent_operations_are_small() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(Settings::default(), env.clone()).await.unwrap();
-    let bucket = node.default_bucket();
+    let bucket = node.default_bucket().strong();
     let deadline = env.deadline(Duration::from_secs(1));
     let request = ringkeep_peers::TransactRequest::on_keys(
         &node.topology().unwrap(),

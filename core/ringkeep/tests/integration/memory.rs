@@ -118,6 +118,7 @@ async fn workers_empty_a_queue_that_has_filled_its_nodes() {
             .await
             .unwrap()
             .default_bucket()
+            .strong()
             .queue("mail");
         let refusal = loop {
             let Err(error) = queue.push(vec![7; VALUE_BYTES]).await else {

@@ -50,7 +50,7 @@ async fn a_run_that_would_see_two_states_is_repeated_even_if_it_fails_or_ignores
                 Ok(())
             }
         };
-        db.transaction(steps).await.unwrap();
+        db.strong().transaction(steps).await.unwrap();
         assert_eq!(runs, [Err(ErrorKind::ConditionFailed), Ok(true)]);
         assert_eq!(
             db.get(format!("{{t}}run {earlier} {fails}"))
@@ -82,7 +82,8 @@ async fn keys_with_different_tags_are_refused_even_in_one_partition() {
             Ok(())
         };
         assert!(
-            db.transaction(steps)
+            db.strong()
+                .transaction(steps)
                 .await
                 .unwrap_err()
                 .message()
@@ -97,8 +98,12 @@ async fn a_value_that_is_changed_keeps_its_expiry() {
     let expires = async |db: &Bucket| db.read("k").await.unwrap().siblings()[0].expires;
     db.put("k", "1").ttl(HOUR).await.unwrap();
     let before = expires(&db).await;
-    db.update("k", |_| Ok(Some("2".into()))).await.unwrap();
-    db.transaction(async |t| t.get("k").await.map(|_| t.put("k", "3")))
+    db.strong()
+        .update("k", |_| Ok(Some("2".into())))
+        .await
+        .unwrap();
+    db.strong()
+        .transaction(async |t| t.get("k").await.map(|_| t.put("k", "3")))
         .await
         .unwrap();
     assert_eq!(expires(&db).await, before);
@@ -106,9 +111,9 @@ async fn a_value_that_is_changed_keeps_its_expiry() {
         t.put_with_ttl("k", "4", Ttl::At(1 << 42));
         t.get("k").await.map(|_| t.put("k", "5"))
     };
-    db.transaction(twice).await.unwrap();
+    db.strong().transaction(twice).await.unwrap();
     assert_eq!(expires(&db).await, Some(1 << 42));
-    let blind = db.begin(None).unwrap();
+    let blind = db.strong().begin(None).unwrap();
     blind.put("k", "not read");
     assert!(blind.commit().await.unwrap());
     assert_eq!(expires(&db).await, None);
@@ -119,18 +124,23 @@ async fn a_value_that_is_changed_keeps_its_expiry() {
     let carts = node.bucket("carts");
     carts.put("k", "1").ttl(HOUR).await.unwrap();
     let before = expires(&carts).await;
-    carts.merge("k", |_| Ok(Some("2".into()))).await.unwrap();
+    carts
+        .eventual()
+        .merge("k", |_| Ok(Some("2".into())))
+        .await
+        .unwrap();
     assert_eq!(expires(&carts).await, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn close_releases_all_locks_and_ends_the_waiting() {
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
-    let other = cluster.node(0).unwrap().default_bucket();
+    let other = cluster.node(0).unwrap().default_bucket().strong();
     let _busy = other.lock("busy").await.unwrap();
     let client = cluster.client().await.unwrap();
     let kept = client
         .default_bucket()
+        .strong()
         .lock("kept")
         .ttl(HOUR)
         .await
@@ -138,6 +148,7 @@ async fn close_releases_all_locks_and_ends_the_waiting() {
     drop(
         client
             .default_bucket()
+            .strong()
             .lock("dropped")
             .ttl(HOUR)
             .await
@@ -145,6 +156,7 @@ async fn close_releases_all_locks_and_ends_the_waiting() {
     );
     let waiting = client
         .default_bucket()
+        .strong()
         .lock("busy")
         .wait(HOUR)
         .into_future();

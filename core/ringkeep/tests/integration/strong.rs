@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep::{
-    Bucket, BucketSettings, Consistency, Detail, Env, ErrorKind, Kind, Node, Replicas, ScanOptions,
-    Settings, Store,
+    BucketSettings, Consistency, Detail, Env, ErrorKind, Kind, Node, Replicas, ScanOptions,
+    Settings, Store, StrongBucket,
 };
 use ringkeep_base::env::{SystemClock, WallClock, poll_once};
 use ringkeep_testing::{Cluster, ClusterOptions};
@@ -20,19 +20,19 @@ fn bucket_settings(name: &str) -> BucketSettings {
     }
 }
 
-async fn create(store: &Store) -> Bucket {
+async fn create(store: &Store) -> StrongBucket {
     store
         .create_bucket(bucket_settings("accounts"))
         .await
         .unwrap();
-    store.bucket("accounts")
+    store.bucket("accounts").strong()
 }
 
-async fn alone() -> (Node, Bucket) {
+async fn alone() -> (Node, StrongBucket) {
     alone_in(Env::system(tokio::runtime::Handle::current()).unwrap()).await
 }
 
-async fn alone_in(env: Env) -> (Node, Bucket) {
+async fn alone_in(env: Env) -> (Node, StrongBucket) {
     let node = Node::open(Settings::default(), env).await.unwrap();
     let bucket = create(&node).await;
     (node, bucket)
@@ -151,11 +151,16 @@ async fn each_kind_of_bucket_refuses_the_options_of_the_other() {
     node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(3)))
         .await
         .unwrap();
-    let eventual = node.bucket("carts");
+    let eventual = node.bucket("carts").strong();
     for error in [
         eventual.put("a", "1").if_absent().await.unwrap_err(),
+        eventual.get("a").await.unwrap_err(),
         eventual.incr("a", 1).await.unwrap_err(),
-        eventual.update("a", |_| Ok(None)).await.unwrap_err(),
+        eventual
+            .strong()
+            .update("a", |_| Ok(None))
+            .await
+            .unwrap_err(),
     ] {
         assert_eq!(error.kind(), ErrorKind::InvalidArgument);
         assert!(error.message().contains("this one is eventual"), "{error}");
@@ -193,7 +198,7 @@ async fn one_replica_answers_reads_that_may_be_out_of_date() {
     cluster.close().await.unwrap();
 }
 
-async fn transfer(bank: &Bucket, from: &'static str, to: &'static str, amount: i64) {
+async fn transfer(bank: &StrongBucket, from: &'static str, to: &'static str, amount: i64) {
     let balance = |value: Option<Bytes>| -> i64 {
         value.map_or(0, |value| {
             std::str::from_utf8(&value).unwrap().parse().unwrap()
@@ -215,7 +220,7 @@ async fn concurrent_transactions_lose_no_update() {
     create(&cluster.node(0).unwrap()).await;
     let mut workers = Vec::new();
     for index in 0..6 {
-        let bank = cluster.node(index % 3).unwrap().bucket("accounts");
+        let bank = cluster.node(index % 3).unwrap().bucket("accounts").strong();
         workers.push(async move {
             for _ in 0..10 {
                 transfer(&bank, "{bank}:ada", "{bank}:bob", 1).await;
@@ -231,7 +236,7 @@ async fn concurrent_transactions_lose_no_update() {
         });
     }
     futures_util::future::join_all(workers).await;
-    let bank = cluster.node(1).unwrap().bucket("accounts");
+    let bank = cluster.node(1).unwrap().bucket("accounts").strong();
     assert_eq!(bank.get("{bank}:ada").await.unwrap(), text("-60"));
     assert_eq!(bank.get("{bank}:bob").await.unwrap(), text("60"));
     assert_eq!(bank.get("{bank}:count").await.unwrap(), text("60"));
@@ -289,7 +294,7 @@ async fn a_transaction_with_too_many_keys_is_refused() {
         client.default_bucket(),
     ] {
         for (count, fits) in [(1_024, true), (1_025, false)] {
-            let transaction = bucket.begin(None).unwrap();
+            let transaction = bucket.strong().begin(None).unwrap();
             for number in 0..count {
                 transaction.put(format!("{{batch}}{number}"), "v");
             }
@@ -317,7 +322,7 @@ async fn counters_count_every_increment_once_while_nodes_are_killed() {
     let cluster = Arc::new(Cluster::start(crate::strong_cluster()).await.unwrap());
     create(&cluster.node(0).unwrap()).await;
     let client = cluster.client().await.unwrap();
-    let counters = client.bucket("accounts");
+    let counters = client.bucket("accounts").strong();
     let names: Vec<String> = (0..8).map(|number| format!("counter {number}")).collect();
     let count = |name: String| {
         let counters = counters.clone();
@@ -508,7 +513,7 @@ async fn a_lock_is_lost_if_its_machine_sleeps_for_longer_than_the_ttl() {
         .unwrap()
         .with_wall(Arc::clone(&clock) as _);
     let node = Node::open(Settings::default(), env).await.unwrap();
-    let lock = node.default_bucket().lock("report").await.unwrap();
+    let lock = node.default_bucket().strong().lock("report").await.unwrap();
     lock.check().unwrap();
     clock.slept_ms.store(10_000, Ordering::Relaxed);
     assert_eq!(lock.check().unwrap_err().kind(), ErrorKind::ConditionFailed);
@@ -552,7 +557,13 @@ async fn a_restored_backup_has_every_value_and_greater_fences() {
     // After a restart, versions are ahead of the clock.
     old.close(None).await.unwrap();
     let old = open("old").await;
-    let fence = old.default_bucket().lock("report").await.unwrap().fence();
+    let fence = old
+        .default_bucket()
+        .strong()
+        .lock("report")
+        .await
+        .unwrap()
+        .fence();
     let new = open("new").await;
     let task = new
         .restore(ringkeep::RestoreOptions::new(backup.to_str().unwrap()))
@@ -570,8 +581,23 @@ async fn a_restored_backup_has_every_value_and_greater_fences() {
         new.default_bucket().get("key:299").await.unwrap(),
         text("value 299")
     );
-    assert_eq!(new.bucket("accounts").incr("visits", 1).await.unwrap(), 43);
+    assert_eq!(
+        new.bucket("accounts")
+            .strong()
+            .incr("visits", 1)
+            .await
+            .unwrap(),
+        43
+    );
     let session = new.bucket("accounts").read("session").await.unwrap();
     assert!(session.value().unwrap().unwrap().expires.is_some());
-    assert!(new.default_bucket().lock("report").await.unwrap().fence() > fence);
+    assert!(
+        new.default_bucket()
+            .strong()
+            .lock("report")
+            .await
+            .unwrap()
+            .fence()
+            > fence
+    );
 }

@@ -95,7 +95,7 @@ async fn a_timeout_covers_all_pages_of_a_scan() {
 #[tokio::test]
 async fn a_timeout_covers_the_read_the_function_and_the_write_of_a_merge() {
     let db = bucket().await;
-    let merge = db.merge("k", |_| {
+    let merge = db.eventual().merge("k", |_| {
         std::thread::sleep(2 * SOON);
         Ok(Some(Bytes::from("v")))
     });

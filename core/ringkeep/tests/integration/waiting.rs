@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use ringkeep::{Bucket, Env, Error, ErrorKind, Node, QueueStats, ScanOptions, Settings};
+use ringkeep::{Env, Error, ErrorKind, Node, QueueStats, ScanOptions, Settings, StrongBucket};
 use ringkeep_base::env::WallClock;
 use ringkeep_commands::{Command, pack};
 use ringkeep_node::{NodeParts, internal};
@@ -23,9 +23,9 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-async fn alone_in(env: Env) -> (Node, Bucket) {
+async fn alone_in(env: Env) -> (Node, StrongBucket) {
     let node = Node::open(Settings::default(), env).await.unwrap();
-    let bucket = node.default_bucket();
+    let bucket = node.default_bucket().strong();
     (node, bucket)
 }
 
@@ -256,12 +256,13 @@ async fn thousands_of_waiters_share_a_poll_survive_their_leader_and_end_at_close
     let cluster = Cluster::start(strong_cluster()).await.unwrap();
     let workers = cluster.client().await.unwrap();
     let producer = cluster.client().await.unwrap();
-    let mail = producer.default_bucket().queue("mail");
+    let mail = producer.default_bucket().strong().queue("mail");
     let mut waiting = Vec::new();
     for number in 0..2_000 {
         waiting.push(tokio::spawn(
             workers
                 .default_bucket()
+                .strong()
                 .queue("mail")
                 .claim()
                 .wait(TIMEOUT * 9)
@@ -270,6 +271,7 @@ async fn thousands_of_waiters_share_a_poll_survive_their_leader_and_end_at_close
         if number % 100 == 0 {
             workers
                 .default_bucket()
+                .strong()
                 .queue("mail")
                 .stats()
                 .await
@@ -315,7 +317,7 @@ async fn a_job_costs_the_same_in_a_long_queue_and_after_many_have_passed() {
     })
     .await
     .unwrap();
-    let mail = node.default_bucket().queue("mail");
+    let mail = node.default_bucket().strong().queue("mail");
     let pass = async |count| {
         let before = disk.bytes_read();
         for _ in 0..count {

@@ -351,7 +351,13 @@ impl Restore {
     async fn queues(&self, bucket: &BucketSettings) -> Result<Vec<(Bytes, u64)>> {
         let mut selected = Vec::new();
         if bucket.kind == Kind::Strong {
-            let list = || async { self.store.bucket(&bucket.name).queues(u64::MAX).await };
+            let list = || async {
+                self.store
+                    .bucket(&bucket.name)
+                    .strong()
+                    .queues(u64::MAX)
+                    .await
+            };
             for (name, stats) in retry(&self.store, list).await? {
                 let jobs = stats.waiting + stats.claimed + stats.dead;
                 if jobs > 0 && name.starts_with(&self.source.prefix) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, StrongBucket};
 use crate::options::{ScanOptions, WriteOptions, milliseconds, request_options};
 use crate::recipes::lock::{Guard, Subject, check_ttl};
 use crate::strong::{command_on_key, no_reply, numbers};
@@ -30,7 +30,7 @@ const BACKOFF: Duration = Duration::from_secs(4);
 /// Queues that a list counts at the same time.
 const CONCURRENCY: usize = 16;
 
-/// A queue of jobs. See [`Bucket::queue`]. Cheap to clone.
+/// A queue of jobs. See [`StrongBucket::queue`]. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Queue {
     bucket: Bucket,
@@ -92,14 +92,13 @@ pub struct Jobs {
 
 request_options!(Push);
 
-impl Bucket {
+impl StrongBucket {
     /// Opens a queue, which exists while it has jobs. It delivers each job at least once, and the oldest first. The
-    /// name has at most 4,000 bytes. It may have a `{tag}`, and does not touch the key with the same name. Only in
-    /// strong buckets.
+    /// name has at most 4,000 bytes. It may have a `{tag}`, and does not touch the key with the same name.
     #[must_use]
     pub fn queue(&self, name: impl Into<Bytes>) -> Queue {
         Queue {
-            bucket: self.clone(),
+            bucket: self.0.clone(),
             name: name.into(),
             attempts_max: ATTEMPTS_MAX,
             backoff: BACKOFF,
@@ -113,7 +112,7 @@ impl Bucket {
         name: impl Into<Bytes>,
         timeout: Option<Duration>,
     ) -> BoxFuture<'static, Result<u64>> {
-        let bucket = self.clone();
+        let bucket = self.0.clone();
         let call = Command::DeleteQueue.call([name.into()]);
         let options = WriteOptions {
             timeout,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, StrongBucket};
 use crate::options::{WriteOptions, milliseconds, request_options};
 use crate::strong::{command_on_key, numbers};
 use ringkeep_base::env::BoxFuture;
@@ -23,7 +23,7 @@ pub struct RateLimit {
     pub retry_after: Duration,
 }
 
-/// See [`Bucket::rate_limit`].
+/// See [`StrongBucket::rate_limit`].
 #[derive(Debug)]
 pub struct CheckRate {
     bucket: Bucket,
@@ -36,13 +36,13 @@ pub struct CheckRate {
 
 request_options!(CheckRate);
 
-impl Bucket {
+impl StrongBucket {
     /// Counts a call, unless it exceeds the limit. `limit` calls may pass at once, and then one more after each
     /// `per / limit`, by the generic cell rate algorithm (GCRA). `per` is between 1 ms and 366 days. Each period of a
-    /// key counts apart, and does not touch the key's value. Only in strong buckets.
+    /// key counts apart, and does not touch the key's value.
     pub fn rate_limit(&self, key: impl Into<Bytes>, limit: u64, per: Duration) -> CheckRate {
         CheckRate {
-            bucket: self.clone(),
+            bucket: self.0.clone(),
             key: key.into(),
             limit,
             per,

@@ -75,7 +75,7 @@ async fn every_answer_is_as_described() {
         node.bucket("carts").put("k", value).await.unwrap();
     }
     node.bucket("carts").put("alone", "a").await.unwrap();
-    let mail = node.default_bucket().queue("mail").max_attempts(1);
+    let mail = node.default_bucket().strong().queue("mail").max_attempts(1);
     mail.push(&b"\xff\x1b"[..]).await.unwrap();
     let job = mail.claim().await.unwrap().unwrap();
     job.fail("no server").await.unwrap();

@@ -94,7 +94,7 @@ async fn each_database_is_a_colocated_bucket_that_is_created_on_first_use() {
         names,
         [("default".to_owned(), false), ("redis5".to_owned(), true)]
     );
-    let transaction = node.bucket("redis5").begin(None).unwrap();
+    let transaction = node.bucket("redis5").strong().begin(None).unwrap();
     transaction.put("b", transaction.get("a").await.unwrap().unwrap());
     assert!(
         transaction.commit().await.unwrap(),
@@ -148,7 +148,7 @@ async fn a_sharded_bucket_has_collections_with_the_rules_of_redis_cluster_and_no
 async fn the_api_refuses_collections_and_never_shows_their_records() {
     let node = alone().await;
     let gateway = databases(&node).await;
-    let bucket = node.bucket("redis0");
+    let bucket = node.bucket("redis0").strong();
     let mut talk = Talk::to(&gateway).await;
     talk.ask(
         &format!("{}SET text v\r\n", long_list("list")),

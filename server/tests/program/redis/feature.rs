@@ -102,7 +102,15 @@ async fn the_redis_port_refuses_commands_until_every_member_runs_them() {
         .unwrap();
     let path = folder.path().join("second");
     let second = member(&path, Some(&first), WITHOUT_REDIS).await.unwrap();
-    assert_eq!(second.default_bucket().incr("visits", 1).await.unwrap(), 1);
+    assert_eq!(
+        second
+            .default_bucket()
+            .strong()
+            .incr("visits", 1)
+            .await
+            .unwrap(),
+        1
+    );
 
     let gateway = databases(&first).await;
     let mut talk = Talk::to(&gateway).await;

@@ -367,9 +367,11 @@ async fn about_keys(world: &World, bucket: &Bucket, step: &Step) -> Result<Outco
             step.only(&["key", "merge", "add"])?;
             let add = step.arguments.get("add").map(bytes).transpose()?;
             let name = step.text("merge")?.to_owned();
-            let merge = bucket.merge(step.bytes("key")?, move |siblings| {
-                merged(&name, siblings, add)
-            });
+            let merge = bucket
+                .eventual()
+                .merge(step.bytes("key")?, move |siblings| {
+                    merged(&name, siblings, add)
+                });
             merge.options(write).await.map(Gave::Value)
         }
         "explain" => {

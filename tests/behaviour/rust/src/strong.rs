@@ -25,12 +25,17 @@ pub(crate) async fn about_values(
                 .get("by")
                 .map_or(Some(1), Value::as_i64)
                 .ok_or("by is no number")?;
-            let sum = bucket.incr(step.bytes("key")?, by).options(write).await;
+            let sum = bucket
+                .strong()
+                .incr(step.bytes("key")?, by)
+                .options(write)
+                .await;
             sum.map(|sum| Gave::Count(sum.into()))
         }
         "append" => {
             step.only(&["key", "value"])?;
             let length = bucket
+                .strong()
                 .append(step.bytes("key")?, step.bytes("value")?)
                 .options(write)
                 .await;
@@ -43,13 +48,17 @@ pub(crate) async fn about_values(
                     .as_u64()
                     .ok_or("ttl_ms is no number")?,
             );
-            let exists = bucket.touch(step.bytes("key")?, ttl).options(write).await;
+            let exists = bucket
+                .strong()
+                .touch(step.bytes("key")?, ttl)
+                .options(write)
+                .await;
             exists.map(|exists| Gave::Count(u64::from(exists).into()))
         }
         "update" => {
             step.only(&["key", "append"])?;
             let end = step.arguments.get("append").map(bytes).transpose()?;
-            let update = bucket.update(step.bytes("key")?, move |before| {
+            let update = bucket.strong().update(step.bytes("key")?, move |before| {
                 let before = before.cloned().unwrap_or_default();
                 Ok(end
                     .as_ref()
@@ -106,10 +115,11 @@ async fn transaction(
     };
     let ended = match retry {
         Some(request) => bucket
+            .strong()
             .retry_transaction(&request, run)
             .await
             .map(Option::unwrap_or_default),
-        None => bucket.transaction(run).await,
+        None => bucket.strong().transaction(run).await,
     };
     Ok(ended.map(|values| Gave::Transaction { values, runs }))
 }
@@ -138,7 +148,7 @@ async fn take_lock(world: &mut World, step: &Step) -> Result<Outcome, String> {
     step.only(&["as", "key", "ttl_ms", "wait_ms", "permits"])?;
     let name = step.text("as")?;
     let mut lock = match world.bucket(step) {
-        Ok(bucket) => bucket.lock(step.bytes("key")?),
+        Ok(bucket) => bucket.strong().lock(step.bytes("key")?),
         Err(error) => return Ok(Err(error)),
     };
     if let Some(permits) = step.number("permits") {

@@ -60,7 +60,9 @@ async fn about_the_bucket(
         "get_or_set" => {
             step.only(&["key", "value", "ttl_ms"])?;
             let value = step.bytes("value")?;
-            let mut call = bucket.get_or_set(step.bytes("key")?, move || async move { Ok(value) });
+            let mut call = bucket
+                .strong()
+                .get_or_set(step.bytes("key")?, move || async move { Ok(value) });
             if let Some(ttl) = step.time("ttl_ms") {
                 call = call.ttl(ttl);
             }
@@ -73,6 +75,7 @@ async fn about_the_bucket(
                 .zip(step.time("per_ms"))
                 .ok_or("limit or per_ms is missing")?;
             let call = bucket
+                .strong()
                 .rate_limit(step.bytes("key")?, limit, per)
                 .cost(step.number("cost").unwrap_or(1));
             call.await.map(|found| {
@@ -146,7 +149,7 @@ async fn about_queues(
         "max_attempts",
         "backoff_ms",
     ])?;
-    let mut queue = bucket.queue(step.bytes("queue")?);
+    let mut queue = bucket.strong().queue(step.bytes("queue")?);
     if let Some(most) = step.number("max_attempts") {
         queue = queue.max_attempts(most);
     }
@@ -199,6 +202,7 @@ async fn about_queues(
             .await
             .map(counted),
         "delete_queue" => bucket
+            .strong()
             .delete_queue(step.bytes("queue")?, None)
             .await
             .map(|count| Gave::Count(count.into())),

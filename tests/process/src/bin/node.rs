@@ -40,7 +40,7 @@ async fn status(node: &Node) -> Result<String, Failure> {
 /// Carries out a request on the default bucket, which is strong. Returns the results. `held` is the only lock
 /// that this member holds.
 async fn act(node: &Node, held: &mut Option<Lock>, request: &[&str]) -> Result<String, Error> {
-    let bucket = node.default_bucket();
+    let bucket = node.default_bucket().strong();
     let number = |text: &str| {
         text.parse::<u64>()
             .map_err(|error| Error::invalid(error.to_string()))

@@ -27,7 +27,7 @@ impl Run<'_> {
             let key = format!("page-{}", self.world.env.random());
             let deleting = bucket.delete(key.clone());
             let compute = async move || deleting.await.map(|_| Bytes::from("stale"));
-            drop(bucket.get_or_set(key.clone(), compute).await);
+            drop(bucket.strong().get_or_set(key.clone(), compute).await);
             let found = bucket.get(key).await;
             self.expect(!matches!(found, Ok(Some(_))), NEVER_STALE, || {
                 format!("{found:?}")

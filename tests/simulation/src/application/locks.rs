@@ -41,7 +41,13 @@ impl Run<'_> {
         while self.is_on() {
             let key = format!("shared {}", self.below(2));
             let wait = Duration::from_millis(self.below(2_000));
-            if let Ok(lock) = bucket.lock(key.clone()).ttl(SHORT).wait(wait).await {
+            if let Ok(lock) = bucket
+                .strong()
+                .lock(key.clone())
+                .ttl(SHORT)
+                .wait(wait)
+                .await
+            {
                 self.hold(key, lock, self.below(4_000)).await;
             }
             self.sleep_ms(self.below(200)).await;
@@ -58,7 +64,7 @@ impl Run<'_> {
                 .env
                 .deadline(Duration::from_millis(self.below(100)));
             if let Ok(Ok(lock)) = patience
-                .limit(bucket.lock(key.clone()).ttl(LONG).into_future())
+                .limit(bucket.strong().lock(key.clone()).ttl(LONG).into_future())
                 .await
             {
                 self.hold(key, lock, self.below(500)).await;
@@ -118,7 +124,7 @@ impl Run<'_> {
             .into_iter()
             .chain(["shared 0", "shared 1"].map(str::to_owned))
         {
-            let taken = bucket.lock(key.clone()).wait(SHORT * 3).await;
+            let taken = bucket.strong().lock(key.clone()).wait(SHORT * 3).await;
             self.expect(taken.is_ok(), LOCK_IS_FREED, || format!("{key}: {taken:?}"));
         }
     }

@@ -60,6 +60,7 @@ impl Run<'_> {
                     ..WriteOptions::default()
                 };
                 let Err(error) = bucket
+                    .strong()
                     .update(format!("log {}", id % 4), append)
                     .options(options)
                     .await
@@ -105,7 +106,7 @@ impl Run<'_> {
                 );
                 Ok(())
             };
-            match bucket.transaction(steps).await {
+            match bucket.strong().transaction(steps).await {
                 Ok(()) => self.succeeded(),
                 Err(error) => {
                     self.expect(error.kind() != ErrorKind::ConditionFailed, SNAPSHOT, || {
@@ -136,6 +137,7 @@ impl Run<'_> {
             .await?;
         let latest_ms = self.elapsed_ms() + TTL_MS;
         bucket
+            .strong()
             .update(key.to_owned(), |old| Ok(old.map(|_| "2".into())))
             .await?;
         self.watch_expiry(bucket, key, (earliest_ms, latest_ms))

@@ -43,7 +43,7 @@ pub(super) struct Seen {
 }
 
 fn queue(bucket: &Bucket) -> Queue {
-    bucket.queue("jobs").max_attempts(3)
+    bucket.strong().queue("jobs").max_attempts(3)
 }
 
 impl Run<'_> {
@@ -155,7 +155,14 @@ impl Run<'_> {
 
     async fn share_permits(&self, bucket: &Bucket) {
         while self.is_on() {
-            if let Ok(permit) = bucket.lock("gpu").permits(2).ttl(LEASE).await.map(Arc::new) {
+            if let Ok(permit) = bucket
+                .strong()
+                .lock("gpu")
+                .permits(2)
+                .ttl(LEASE)
+                .await
+                .map(Arc::new)
+            {
                 {
                     let permits = &mut self.waiting.lock().permits;
                     permits.push(Arc::clone(&permit));
@@ -175,6 +182,7 @@ impl Run<'_> {
         while self.is_on() && self.has_right_clocks {
             let began_ms = self.elapsed_ms();
             let answer = bucket
+                .strong()
                 .rate_limit("api", LIMIT.0, Duration::from_millis(LIMIT.1))
                 .await;
             if answer.is_ok_and(|answer| answer.allowed) {
@@ -243,7 +251,11 @@ impl Run<'_> {
                 .cycle()
                 .nth(number)
                 .expect("there are clients");
-            let lock = bucket.lock("line").wait(Duration::from_secs(60)).await;
+            let lock = bucket
+                .strong()
+                .lock("line")
+                .wait(Duration::from_secs(60))
+                .await;
             order.lock().extend(lock.as_ref().map(|_| number));
             lock
         };

@@ -175,12 +175,14 @@ fn a_timeout_names_its_cause_and_the_call() {
             lost_per_million: 0,
             reorder: false,
         });
-        let mut conflicts = async |t: &mut Transaction| t.get("k").await.and(db.incr("k", 1).await);
+        let mut conflicts =
+            async |t: &mut Transaction| t.get("k").await.and(db.strong().incr("k", 1).await);
         for _ in 0..10 {
-            let error = db.transaction(&mut conflicts).await.unwrap_err();
+            let error = db.strong().transaction(&mut conflicts).await.unwrap_err();
             assert!(error.message().starts_with("other writers"), "{error}");
         }
-        let slow = db.transaction(async |t| {
+        let strong = db.strong();
+        let slow = strong.transaction(async |t| {
             world.env.sleep(Duration::from_secs(60)).await;
             t.get("k").await
         });
@@ -194,7 +196,7 @@ fn a_timeout_names_its_cause_and_the_call() {
             .cluster
             .numbers()
             .for_each(|node| world.cluster.apply(&Fault::Pause { node }));
-        let error = db.update("k", |_| Ok(None)).await.unwrap_err();
+        let error = db.strong().update("k", |_| Ok(None)).await.unwrap_err();
         assert!(
             error.operation() == "update" && error.message().contains("did not answer"),
             "{error}"
@@ -209,6 +211,7 @@ fn done_never_denies_that_it_has_deleted_its_job() {
             world.cluster.start_all().await.unwrap();
             let queue = create(&world.cluster.outside(7).await.unwrap().store, "jobs", 3)
                 .await
+                .strong()
                 .queue("mail");
             queue.push("job").await.unwrap();
             let claim = queue

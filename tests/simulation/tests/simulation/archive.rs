@@ -179,7 +179,7 @@ fn queues_expiry_and_settings_return_and_a_cache_is_empty() {
             let entry = old.bucket(name).read("long").await.unwrap();
             expiries.push(entry.value().unwrap().unwrap().expires);
         }
-        let queue = old.default_bucket().queue("jobs");
+        let queue = old.default_bucket().strong().queue("jobs");
         for job in ["done", "first", "second"] {
             queue.push(job).await.unwrap();
         }
@@ -203,7 +203,7 @@ fn queues_expiry_and_settings_return_and_a_cache_is_empty() {
             let entry = new.bucket(name).read("long").await.unwrap();
             assert_eq!(entry.value().unwrap().unwrap().expires, expires, "{name}");
         }
-        let queue = new.default_bucket().queue("jobs");
+        let queue = new.default_bucket().strong().queue("jobs");
         queue.push("third").await.unwrap();
         for job in ["first", "second", "third"] {
             let claim = queue.claim().await.unwrap().unwrap();

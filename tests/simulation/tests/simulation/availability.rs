@@ -174,6 +174,7 @@ fn a_new_or_idle_client_can_repeat_its_first_write() {
                     cluster
                         .node(0)
                         .bucket("jobs")
+                        .strong()
                         .incr(key.clone(), 1)
                         .await
                         .unwrap();
@@ -192,6 +193,7 @@ fn a_new_or_idle_client_can_repeat_its_first_write() {
                 // The library repeats the write at the other owners.
                 let counted = client
                     .bucket("jobs")
+                    .strong()
                     .incr(key, 1)
                     .timeout(Duration::from_secs(15))
                     .await;

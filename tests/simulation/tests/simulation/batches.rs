@@ -104,6 +104,7 @@ fn small_appends_to_a_large_value_do_not_pile_up_at_a_leader_without_followers()
         let before = all_writes();
         let appends = (0..600).map(|number| {
             bucket(number % 3)
+                .strong()
                 .append("key", "x")
                 .timeout(Duration::from_millis(100))
                 .into_future()

@@ -118,6 +118,7 @@ fn a_step_of_all_clocks_ends_no_lock() {
                 .cluster
                 .node(0)
                 .bucket("jobs")
+                .strong()
                 .lock("job")
                 .await
                 .unwrap();
@@ -125,7 +126,12 @@ fn a_step_of_all_clocks_ends_no_lock() {
                 .cluster
                 .numbers()
                 .for_each(|node| world.cluster.apply(&Fault::Skew { node, ahead_ms }));
-            let refused = strong.lock("job").wait(seconds(20)).await.unwrap_err();
+            let refused = strong
+                .strong()
+                .lock("job")
+                .wait(seconds(20))
+                .await
+                .unwrap_err();
             assert_eq!(refused.kind(), ErrorKind::ConditionFailed);
             own.check().unwrap();
         });
@@ -137,6 +143,7 @@ async fn abandon(world: &World, key: &str, ttl: Duration) -> Lock {
     let holder = world.cluster.outside(8).await.unwrap().store;
     let lock = holder
         .bucket("jobs")
+        .strong()
         .lock(key.to_owned())
         .ttl(ttl)
         .await
@@ -160,7 +167,7 @@ fn a_new_leader_counts_a_lock_from_its_last_checkpoint() {
                 world.cluster.node(0).close(None).await.unwrap();
             }
             world.cluster.apply(&Fault::Kill { node: 0 });
-            strong.lock(key).wait(seconds(200)).await.unwrap();
+            strong.strong().lock(key).wait(seconds(200)).await.unwrap();
             let passed_ms = world.stopwatch.elapsed_ms() - began_ms;
             assert!(
                 (100_000..if is_graceful { 101_500 } else { 110_000 }).contains(&passed_ms),
@@ -181,6 +188,7 @@ fn a_lock_runs_down_while_its_only_owner_is_restarted_again_and_again() {
                 .cluster
                 .node(0)
                 .bucket("jobs")
+                .strong()
                 .lock("job")
                 .wait(Duration::ZERO)
                 .await;
@@ -254,7 +262,7 @@ fn the_first_write_after_a_clock_is_set_back_succeeds() {
 #[test]
 fn waiting_for_a_lock_and_holding_it_outlast_an_outage() {
     play(1, async |world, strong, _| {
-        let first = strong.lock("job").ttl(seconds(30)).await.unwrap();
+        let first = strong.strong().lock("job").ttl(seconds(30)).await.unwrap();
         let outage = async {
             world.env.sleep(seconds(9)).await;
             world.cluster.apply(&Fault::Kill { node: 0 });
@@ -263,7 +271,10 @@ fn waiting_for_a_lock_and_holding_it_outlast_an_outage() {
             world.env.sleep(seconds(12)).await;
             first.release().await.unwrap();
         };
-        let ((), second) = tokio::join!(outage, strong.lock("job").wait(seconds(60)).into_future());
+        let ((), second) = tokio::join!(
+            outage,
+            strong.strong().lock("job").wait(seconds(60)).into_future()
+        );
         assert!(second.unwrap().fence() > first.fence());
     });
 }

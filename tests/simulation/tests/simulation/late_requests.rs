@@ -48,7 +48,11 @@ fn a_paused_member_refuses_the_strong_writes_that_have_expired() {
 
 /// Appends to a key, as `update` does. `before_commit` runs after the read.
 async fn update(node: &Node, request: Option<&str>, before_commit: impl Fn()) -> Result<()> {
-    let update = node.bucket(STRONG).begin(Some(SECOND * 2))?.named("update");
+    let update = node
+        .bucket(STRONG)
+        .strong()
+        .begin(Some(SECOND * 2))?
+        .named("update");
     if let Some(request) = request
         && !update.retry(request).await?
     {

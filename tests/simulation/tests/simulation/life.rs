@@ -620,6 +620,7 @@ fn a_lock_is_lost_as_soon_as_its_holder_hears_of_a_recovery() {
         let take = |replica| {
             app.node(replica)
                 .default_bucket()
+                .strong()
                 .lock("long")
                 .ttl(SECOND * 900)
         };

@@ -45,7 +45,7 @@ impl Scene {
             })
             .await
             .unwrap();
-            node.bucket("sessions").incr(KEY, 1).await.unwrap();
+            node.bucket("sessions").strong().incr(KEY, 1).await.unwrap();
             world.env.sleep(1_000 * MS).await;
             let [first, second, third] = *owners(&node, "sessions", KEY).first_chunk().unwrap();
             scene(&Self {
@@ -113,7 +113,7 @@ impl Scene {
     /// The milliseconds that an increment takes.
     async fn write_ms(&self, machine: u32) -> u64 {
         let began_ms = self.world.stopwatch.elapsed_ms();
-        self.at(machine).incr(KEY, 1).await.unwrap();
+        self.at(machine).strong().incr(KEY, 1).await.unwrap();
         self.world.stopwatch.elapsed_ms() - began_ms
     }
 
@@ -121,6 +121,7 @@ impl Scene {
     async fn is_stale(&self, writer: u32, holder: u32) -> bool {
         let sum = self
             .at(writer)
+            .strong()
             .incr(KEY, 1)
             .timeout(20_000 * MS)
             .await
@@ -340,7 +341,7 @@ async fn delay_updates(scene: &Scene, to: u32) {
 fn a_holder_that_lacks_earlier_writes_is_caught() {
     is_caught_in(Bug::HolderLacksBatches, &async |scene| {
         delay_updates(scene, scene.third).await;
-        let sum = scene.at(scene.first).incr(KEY, 1).await.unwrap();
+        let sum = scene.at(scene.first).strong().incr(KEY, 1).await.unwrap();
         scene.hold(scene.third).await;
         scene
             .read(scene.third)
@@ -355,7 +356,7 @@ fn a_holder_that_reads_a_write_before_the_other_has_it_is_caught() {
         scene.hold(scene.second).await;
         scene.hold(scene.third).await;
         scene.apply(&Fault::Isolate { node: scene.third });
-        let incr = scene.at(scene.first).incr(KEY, 1);
+        let incr = scene.at(scene.first).strong().incr(KEY, 1);
         scene.world.env.spawn(async move { drop(incr.await) });
         scene.sleep(20).await;
         scene.read(scene.second).await > scene.read(scene.third).await
@@ -372,6 +373,7 @@ fn a_holder_with_a_full_disk_that_blocks_writes_is_caught() {
         });
         scene
             .at(scene.first)
+            .strong()
             .incr(KEY, 1)
             .timeout(1_100 * MS)
             .await

@@ -179,7 +179,7 @@ fn only_the_locks_end_whose_shard_of_a_cache_has_moved_and_was_then_emptied() {
         };
         app.node(0).create_bucket(settings).await.unwrap();
         let take = |replica, key: &String| {
-            let cache = app.node(replica).bucket("cache");
+            let cache = app.node(replica).bucket("cache").strong();
             cache.lock(key.clone()).ttl(SECOND * 3_600)
         };
         let mut held = Vec::new();

@@ -124,6 +124,7 @@ fn the_leader_writes_without_a_long_wait_whichever_follower_is_silent() {
             });
             for sum in 2..20 {
                 let counted = jobs(world, owners[0])
+                    .strong()
                     .incr("k", 1)
                     .timeout(SECOND / 20)
                     .await;
@@ -185,7 +186,7 @@ fn concurrent_calls_for_one_leader_share_a_frame() {
     run(6, Durability::Interval, async |world, [_, sender, _]| {
         let bucket = jobs(world, sender);
         let calls = async {
-            let sums = join_all((0..64).map(|_| bucket.incr("k", 1).into_future())).await;
+            let sums = join_all((0..64).map(|_| bucket.strong().incr("k", 1).into_future())).await;
             let mut sums: Vec<_> = sums.into_iter().map(Result::unwrap).collect();
             sums.sort_unstable();
             assert_eq!(sums, Vec::from_iter(2..66));
@@ -220,6 +221,7 @@ fn a_write_counts_once_if_its_sender_does_not_get_the_batch() {
             for sum in 2..5 {
                 assert_eq!(
                     jobs(world, sender)
+                        .strong()
                         .incr("k", 1)
                         .timeout(SECOND)
                         .await

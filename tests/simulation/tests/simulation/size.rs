@@ -114,7 +114,14 @@ struct Counter(Arc<(AtomicBool, AtomicI64)>);
 
 impl Counter {
     async fn start(world: &World) -> Self {
-        let jobs = world.cluster.outside(7).await.unwrap().store.bucket("jobs");
+        let jobs = world
+            .cluster
+            .outside(7)
+            .await
+            .unwrap()
+            .store
+            .bucket("jobs")
+            .strong();
         let state = Arc::new((AtomicBool::new(true), AtomicI64::new(0)));
         let env = world.env.clone();
         let counter = Self(Arc::clone(&state));
@@ -144,7 +151,11 @@ fn a_replica_that_missed_a_hot_counter_receives_the_counter() {
     with_shard(3, async |world, owners| {
         world.cluster.apply(&Fault::Pause { node: owners[2] });
         for _ in 0..3_000 {
-            jobs(world, owners[0]).incr("{j}count", 1).await.unwrap();
+            jobs(world, owners[0])
+                .strong()
+                .incr("{j}count", 1)
+                .await
+                .unwrap();
         }
         assert!(
             stored(world, owners[1], CHANGED_KEYS).len() < 200,

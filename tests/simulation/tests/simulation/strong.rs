@@ -363,7 +363,7 @@ fn a_region_that_is_cut_off_refuses_requests_while_the_others_go_on() {
         cluster.node(0).create_bucket(settings).await.unwrap();
         let jobs = |machine: u32| cluster.node(machine).bucket("jobs");
         for key in 0..KEYS {
-            jobs(0).incr(format!("k{key}"), 1).await.unwrap();
+            jobs(0).strong().incr(format!("k{key}"), 1).await.unwrap();
         }
         // Machines 2 and 5 are in the third region.
         cluster.apply(&Fault::Split {
@@ -371,7 +371,14 @@ fn a_region_that_is_cut_off_refuses_requests_while_the_others_go_on() {
         });
         env.sleep(Duration::from_secs(10)).await;
         for key in 0..KEYS {
-            assert_eq!(jobs(key % 2).incr(format!("k{key}"), 1).await.unwrap(), 2);
+            assert_eq!(
+                jobs(key % 2)
+                    .strong()
+                    .incr(format!("k{key}"), 1)
+                    .await
+                    .unwrap(),
+                2
+            );
         }
         for key in 0..KEYS {
             let timeout = Duration::from_secs(2);
@@ -385,6 +392,7 @@ fn a_region_that_is_cut_off_refuses_requests_while_the_others_go_on() {
             );
             assert!(
                 jobs(5)
+                    .strong()
                     .incr(format!("k{key}"), 1)
                     .timeout(timeout)
                     .await
@@ -413,6 +421,7 @@ fn left_after_a_power_failure(seed: u64, durability: Durability) -> u64 {
         let jobs = |machine: u32| cluster.node(machine).bucket("jobs");
         for number in 1..=20_u64 {
             let bucket = jobs(0);
+            let bucket = bucket.strong();
             let writes = bucket.transaction(async |t| {
                 t.put("{j}a", number.to_string());
                 t.put("{j}b", number.to_string());
@@ -477,6 +486,7 @@ fn a_counter_counts_each_call_once_although_answers_are_lost() {
                 .numbers()
                 .for_each(|machine| cluster.network().cut(&format!("m{machine}"), "c7"));
             let error = jobs
+                .strong()
                 .incr("n", 1)
                 .timeout(Duration::from_secs(1))
                 .await
@@ -486,7 +496,11 @@ fn a_counter_counts_each_call_once_although_answers_are_lost() {
             carried_out += usize::from(found == Some(sum.to_string().into()));
             cluster.apply(&Fault::Kill { node: sum % 3 });
             env.sleep(Duration::from_secs(5)).await;
-            let repeated = jobs.incr("n", 1).retry(error.request().unwrap()).await;
+            let repeated = jobs
+                .strong()
+                .incr("n", 1)
+                .retry(error.request().unwrap())
+                .await;
             assert_eq!(repeated.unwrap(), i64::from(sum));
             cluster.apply(&Fault::Restart { node: sum % 3 });
             env.sleep(Duration::from_secs(5)).await;
@@ -519,6 +533,7 @@ async fn count(
             ..WriteOptions::default()
         };
         return jobs
+            .strong()
             .update("n", move |number| Ok(Some(next(number))))
             .options(options)
             .await
@@ -530,8 +545,12 @@ async fn count(
         Ok::<_, Error>(())
     };
     match retry {
-        Some(request) => jobs.retry_transaction(request, steps).await.map(drop),
-        None => jobs.transaction(steps).await,
+        Some(request) => jobs
+            .strong()
+            .retry_transaction(request, steps)
+            .await
+            .map(drop),
+        None => jobs.strong().transaction(steps).await,
     }
 }
 
@@ -584,15 +603,17 @@ fn a_write_that_waits_for_a_slow_disk_can_be_repeated() {
         let node = cluster.node(0);
         let solo = create(&node, "solo", 1).await;
         let key = key_of(&node, &solo, 0);
-        assert_eq!(solo.incr(key.clone(), 1).await.unwrap(), 1);
+        assert_eq!(solo.strong().incr(key.clone(), 1).await.unwrap(), 1);
         cluster.slow_syncs(1_500);
         let error = solo
+            .strong()
             .incr(key.clone(), 1)
             .timeout(Duration::from_millis(500))
             .await
             .unwrap_err();
         assert_eq!(
-            solo.incr(key, 1)
+            solo.strong()
+                .incr(key, 1)
                 .retry(error.request().unwrap())
                 .await
                 .unwrap(),

@@ -269,7 +269,9 @@ fn a_commit_by_the_present_owners_alone_is_caught() {
         let node = cluster.node(0);
         let jobs = create(&node, "jobs", 1).await;
         let key = key_of(&node, &jobs, 2);
-        let counted = Arc::new(AtomicI64::new(jobs.incr(key.clone(), 1).await.unwrap()));
+        let counted = Arc::new(AtomicI64::new(
+            jobs.strong().incr(key.clone(), 1).await.unwrap(),
+        ));
         let counter = (
             bucket(cluster, 2, "jobs"),
             key.clone(),
@@ -278,7 +280,7 @@ fn a_commit_by_the_present_owners_alone_is_caught() {
         );
         env.spawn(async move {
             let (jobs, key, counted, env) = counter;
-            while let Ok(sum) = jobs.incr(key.clone(), 1).await {
+            while let Ok(sum) = jobs.strong().incr(key.clone(), 1).await {
                 counted.store(sum, Ordering::Relaxed);
                 env.sleep(Duration::from_millis(10)).await;
             }
@@ -296,7 +298,7 @@ fn a_commit_by_the_present_owners_alone_is_caught() {
         let acknowledged = counted.load(Ordering::Relaxed);
         // A read finds the next leader. It could not tell whether the last one has executed a repeated write.
         jobs.get(key.clone()).timeout(SETTLED).await.unwrap();
-        jobs.incr(key, 0).await.unwrap() < acknowledged
+        jobs.strong().incr(key, 0).await.unwrap() < acknowledged
     });
 }
 

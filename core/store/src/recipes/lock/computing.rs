@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Guard, Lock, Subject, TTL};
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, StrongBucket};
 use crate::options::{ReadOptions, Ttl, WriteOptions};
 use crate::version::Version;
 use ringkeep_base::env::{BoxFuture, Deadline};
@@ -23,7 +23,7 @@ const WAIT: Duration = Duration::from_secs(60);
 /// and the callers of a service that is down do not fail one after the other.
 const FAILURES_MAX: u64 = 2;
 
-/// See [`Bucket::get_or_set`].
+/// See [`StrongBucket::get_or_set`].
 #[derive(Debug)]
 pub struct GetOrSet<F> {
     bucket: Bucket,
@@ -33,7 +33,7 @@ pub struct GetOrSet<F> {
     wait: Option<Duration>,
 }
 
-/// The first half of [`Bucket::get_or_set`].
+/// The first half of [`StrongBucket::get_or_set`].
 #[derive(Debug)]
 pub enum Cached {
     /// The key has this value.
@@ -176,17 +176,17 @@ impl Drop for Caller<'_> {
     }
 }
 
-impl Bucket {
+impl StrongBucket {
     /// Returns the value of a key. If there is none, one process runs `compute` and stores the result, and the others
     /// wait for it. If that process fails or dies, the next one computes. After two failures, all that have waited
-    /// compute at once. If the key is written or deleted meanwhile, the result is only returned. Only in strong buckets.
+    /// compute at once. If the key is written or deleted meanwhile, the result is only returned.
     pub fn get_or_set<F, C>(&self, key: impl Into<Bytes>, compute: F) -> GetOrSet<F>
     where
         F: FnOnce() -> C + Send + 'static,
         C: Future<Output = Result<Bytes>> + Send,
     {
         GetOrSet {
-            bucket: self.clone(),
+            bucket: self.0.clone(),
             key: key.into(),
             compute,
             ttl: None,
@@ -228,7 +228,7 @@ async fn get_cached(bucket: &Bucket, key: &Bytes) -> Result<Option<Bytes>> {
 }
 
 impl Lock {
-    /// The second half of [`Bucket::get_or_set`].
+    /// The second half of [`StrongBucket::get_or_set`].
     ///
     /// # Errors
     /// As for a write.
@@ -286,7 +286,7 @@ where
         } = self;
         Box::pin(async move {
             // Dropping the lock releases it.
-            let lock = match bucket.get_or_lock(key, wait).await? {
+            let lock = match bucket.strong().get_or_lock(key, wait).await? {
                 Cached::Value(value) => return Ok(value),
                 Cached::Missing(lock) => lock,
             };

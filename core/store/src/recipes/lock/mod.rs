@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, StrongBucket};
 use crate::version::Version;
 pub(crate) use computing::Computations;
 pub use computing::{Cached, GetOrSet};
@@ -29,7 +29,7 @@ const TTL: Duration = Duration::from_secs(10);
 /// Minimum TTL. A renewal takes a round trip, and a short pause must not cost the lock.
 const TTL_MIN: Duration = Duration::from_millis(100);
 
-/// See [`Bucket::lock`].
+/// See [`StrongBucket::lock`].
 #[derive(Debug)]
 pub struct Acquire {
     bucket: Bucket,
@@ -46,12 +46,11 @@ pub struct Lock {
     fence: Version,
 }
 
-impl Bucket {
-    /// Takes a lock, and waits if another process holds it. Waiters get it in the order of their arrival. Only in
-    /// strong buckets.
+impl StrongBucket {
+    /// Takes a lock, and waits if another process holds it. Waiters get it in the order of their arrival.
     pub fn lock(&self, key: impl Into<Bytes>) -> Acquire {
         Acquire {
-            bucket: self.clone(),
+            bucket: self.0.clone(),
             key: key.into(),
             ttl: TTL,
             wait: None,
