@@ -45,7 +45,8 @@ class Operation:
         result = None if self.by_hand else given.pop("result")
         self.result = kinds.record(name, result) if isinstance(result, dict) else result and kinds.RESULTS[result]
         names = ", ".join(argument.name for argument in self.arguments)
-        self.call = given.pop("call", f"bucket.{name}({names}).options(options)")
+        bucket = "bucket.strong()" if self.strong else "bucket"
+        self.call = given.pop("call", f"{bucket}.{name}({names}).options(options)")
         if given:
             raise SystemExit(f"api.toml: the operation {name} has unknown keys: {', '.join(given)}")
 

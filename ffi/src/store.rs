@@ -88,20 +88,10 @@ impl rk_store {
 }
 
 /// Installs a fork hook. It closes inherited sockets in child processes. Also, operations need not ask the
-/// system for the process id. Installs an exit hook, too, which closes the nodes that save their data.
+/// system for the process id.
 pub(crate) fn install_hooks() {
     static WATCH: std::sync::Once = std::sync::Once::new();
-    extern "C" fn at_exit() {
-        let _logged = guard_or(false, ringkeep_surface::exit::close_saving);
-    }
-    WATCH.call_once(|| {
-        fork::watch();
-        // Windows runs the exit hooks of a DLL after it has ended all other threads, and a close needs them.
-        if cfg!(unix) {
-            // SAFETY: the handler does not unwind. If it cannot be installed, the cluster removes the node later.
-            unsafe { libc::atexit(at_exit) };
-        }
-    });
+    WATCH.call_once(fork::watch);
 }
 
 /// Opens a node. path NULL: all data stays in memory. options: NULL, or percent-encoded key=value pairs

@@ -5,7 +5,7 @@
 const fs = require('node:fs')
 const path = require('node:path')
 const { invalid } = require('./errors.js')
-const { isAnyServer, loaded } = require('./next.js')
+const { isAnyServer, isBuild, loaded } = require('./next.js')
 
 const REMEDY =
   'Wrap next.config in withRingkeep of ringkeep/next, and await fromEnv in the function register of instrumentation.ts: ' +
@@ -16,7 +16,12 @@ const REMEDY =
  */
 const STATE = 'ringkeep.probe'
 
-// The text of the next two functions becomes part of the built server, so they can use nothing around them.
+// The text of the next three functions becomes part of the built server, so they can use nothing around them.
+
+/** No mistake in the other variables may turn the guard off. */
+function isNode() {
+  return !process.env.RINGKEEP_CONNECT?.trim() && process.env.NEXT_PHASE !== 'phase-production-build'
+}
 
 function isEphemeralReplica() {
   const { RINGKEEP_CONFIG, RINGKEEP_CONNECT, RINGKEEP_EPHEMERAL } = process.env
@@ -41,7 +46,7 @@ function failProbes(stateName, first, remedy) {
   let hasWarned = false
   prototype.writeHead = function (status, ...rest) {
     if (process[state] === 'open') return writeHead.call(this, status, ...rest)
-    if (!hasWarned) console.error(`ringkeep: this ephemeral replica answers with 503 until its store is open. ${remedy}`)
+    if (!hasWarned) console.error(`ringkeep: this server answers with 503 until its store is open. ${remedy}`)
     hasWarned = true
     return writeHead.call(this, 503, ...rest)
   }
@@ -64,29 +69,33 @@ function addToTrace(entry, file) {
   fs.writeFileSync(name, JSON.stringify(trace))
 }
 
-/** A server loads its instrumentation.js before its first response, even if the application has none. */
-function appendGuard(instrumentation, first) {
-  const values = JSON.stringify([STATE, first, REMEDY])
-  fs.appendFileSync(instrumentation, `\n;if ((${isEphemeralReplica})()) (${failProbes})(...${values})\n`)
+/**
+ * A server loads its instrumentation.js before its first response, even if the application has none. The guard comes
+ * first, because the rest may throw.
+ */
+function prependGuard(file, condition, first) {
+  const code = fs.existsSync(file) ? fs.readFileSync(file, 'utf8') : ''
+  const [directive] = /^(?:["']use strict["'];?)?/.exec(code)
+  const guard = `;if ((${condition})()) (${failProbes})(...${JSON.stringify([STATE, first, REMEDY])});\n`
+  if (!code.includes(guard)) fs.writeFileSync(file, directive + guard + code.slice(directive.length))
 }
 
-function copyToStandalone(output, file) {
-  const manifest = path.join(output, 'required-server-files.json')
-  if (!fs.existsSync(manifest)) return
-  const { config, relativeAppDir } = JSON.parse(fs.readFileSync(manifest, 'utf8'))
-  const copy = path.join(output, 'standalone', relativeAppDir, config.distDir, file)
-  if (fs.existsSync(path.dirname(copy))) fs.copyFileSync(path.join(output, file), copy)
+/** A standalone server does not load `next.config`. Its files are written after the last hook of the build. */
+function guardOutput(code) {
+  const { distDir } = loaded(path.join('build', 'build-context.js'))?.NextBuildContext ?? {}
+  if (code !== 0 || !isBuild(process.env) || distDir === undefined) return
+  const { config, relativeAppDir } = JSON.parse(fs.readFileSync(path.join(distDir, 'required-server-files.json'), 'utf8'))
+  for (const output of [distDir, path.join(distDir, 'standalone', relativeAppDir, config.distDir)]) {
+    const server = path.join(output, 'server')
+    if (fs.existsSync(server)) prependGuard(path.join(server, 'instrumentation.js'), isNode, 'waiting')
+  }
 }
 
-/** A standalone server does not load `next.config`, and is written after the last hook of the build. */
-function guardOutput(output) {
-  const file = path.join('server', 'instrumentation.js')
-  appendGuard(path.join(output, file), 'waiting')
-  process.once('exit', (code) => code === 0 && copyToStandalone(output, file))
-}
-
-function guardProcess() {
-  if (isEphemeralReplica()) failProbes(STATE, 'waiting', REMEDY)
+/** Called wherever `next.config` is loaded: in the build, and in all servers but the standalone one. */
+function guardServers() {
+  if (!process.listeners('exit').includes(guardOutput)) process.on('exit', guardOutput)
+  const isProduction = process.env.NODE_ENV === 'production' && !isBuild(process.env)
+  if (isProduction ? isNode() : isEphemeralReplica()) failProbes(STATE, 'waiting', REMEDY)
 }
 
 /** Keeps a release without `withRingkeep` from replacing the old replicas, if its build loads this package. */
@@ -94,8 +103,7 @@ function guardOutputWithoutPlugin() {
   const entry = findEntry()
   if (entry === undefined) return
   const instrumentation = path.join(entry.server, 'instrumentation.js')
-  if (fs.existsSync(instrumentation) && fs.readFileSync(instrumentation, 'utf8').includes(STATE)) return
-  appendGuard(instrumentation, 'refused')
+  prependGuard(instrumentation, isEphemeralReplica, 'refused')
   addToTrace(entry.file, instrumentation)
 }
 
@@ -111,8 +119,7 @@ function requireGuard() {
 
 /** Opens the store, and then lets the probes pass. */
 async function openBeforeProbe(open) {
-  if (!isEphemeralReplica()) return open()
-  if (isAnyServer()) requireGuard()
+  if (isEphemeralReplica() && isAnyServer()) requireGuard()
   const store = await open()
   process[Symbol.for(STATE)] = 'open'
   return store
@@ -120,4 +127,4 @@ async function openBeforeProbe(open) {
 
 if (process.env.NEXT_PHASE === 'phase-production-build') guardOutputWithoutPlugin()
 
-module.exports = { guardOutput, guardProcess, openBeforeProbe }
+module.exports = { guardServers, openBeforeProbe }

@@ -15,11 +15,10 @@ const LASTING = ['RINGKEEP_INVALID_ARGUMENT', 'RINGKEEP_CLOSED', 'RINGKEEP_CANCE
 const WITHOUT_DATA = ['put', 'putMany', 'push', 'publish', 'jobs']
 const UNCHANGED = ['constructor', 'queue', 'subscribe', 'events', 'work', 'mirror', 'createBucket', 'alterBucket']
 
+const isCommand = (name) => path.basename(process.argv[1] ?? '') === 'next' && process.argv[2] === name
+
 /** `NEXT_PHASE` is set only after the configuration has been loaded. */
-function isBuild({ NEXT_PHASE }) {
-  const [, program = '', command] = process.argv
-  return NEXT_PHASE === 'phase-production-build' || (path.basename(program) === 'next' && command === 'build')
-}
+const isBuild = ({ NEXT_PHASE }) => NEXT_PHASE === 'phase-production-build' || isCommand('build')
 
 /** The store of a build must neither join the cluster, nor leave a directory in the image. */
 const needsEmptyStore = (variables) => isBuild(variables) && !variables.RINGKEEP_CONNECT
@@ -135,8 +134,11 @@ function preventPrerendering(variables, Mirror, Bucket, ...others) {
   }
 }
 
-/** A short command line cuts off the title `next-server`. */
-const isServer = () => process.title.startsWith('next-s')
+/** Whether this is a server of Next.js itself. A short command line cuts off its title, and the application may change that. */
+function isServer() {
+  const isStandalone = '__NEXT_PRIVATE_STANDALONE_CONFIG' in process.env && loaded(path.join('lib', 'start-server.js')) !== undefined
+  return isStandalone || isCommand('start') || process.title.startsWith('next-s')
+}
 
 /** A custom server has the title of any other program. */
 const isAnyServer = () => isServer() || loaded(path.join('next', 'dist', 'server', 'next.js')) !== undefined
@@ -161,4 +163,4 @@ function delayExit(finish) {
   process.exit = (code) => void finish().then(() => exit(code))
 }
 
-module.exports = { delayExit, isAnyServer, loaded, needsEmptyStore, patiently, preventPrerendering }
+module.exports = { delayExit, isAnyServer, isBuild, loaded, needsEmptyStore, patiently, preventPrerendering }

@@ -5,7 +5,8 @@
 const { constants } = require('node:os')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { isMainThread } = require('node:worker_threads')
-const { delayExit } = require('./next.js')
+const { invalid } = require('./errors.js')
+const { delayExit, isAnyServer } = require('./next.js')
 const { native } = require('./operations.js')
 
 // pm2 and Fly.io stop a process with SIGINT.
@@ -27,6 +28,17 @@ function prepare() {
   process.on('exit', handOver)
   // First, because a listener of `once` is removed before it runs.
   for (const signal of SIGNALS) process.prependListener(signal, terminate)
+}
+
+let hasOpened = false
+
+/** Called before such a node opens. Next.js has its own guard. */
+function refuseLateOpen({ RINGKEEP_ARCHIVE }) {
+  const isResponding = () => process._getActiveHandles?.().some((handle) => handle._httpMessage instanceof require('node:http').ServerResponse)
+  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && isResponding()) {
+    throw invalid('this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: await fromEnv before you listen')
+  }
+  hasOpened = true
 }
 
 function handOver() {
@@ -89,4 +101,4 @@ if (isEphemeral || hasArchive || process.env.RINGKEEP_CONFIG || process.env.RING
   require('node:cluster').once('fork', prepare)
 }
 
-module.exports = { prepare, replicas }
+module.exports = { prepare, refuseLateOpen, replicas }

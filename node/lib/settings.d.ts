@@ -139,8 +139,8 @@ export interface Settings {
   /** Creates a new cluster in an empty directory. */
   create?: boolean | undefined
   /**
-   * Shares one node between all processes that open this directory with `attach`. The first process runs the node, and
-   * the others are its clients. If it ends, another one takes over.
+   * Shares the node of this directory with other processes. The first process runs the node, and the others are its
+   * clients. If it ends, another one takes over.
    */
   attach?: boolean | undefined
   /** Id of a dead member. When this node joins, it takes over that member's partitions. Ignored once it is a member. */

@@ -13,7 +13,7 @@ const next = require('./next.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
 const { Queue } = require('./queue.js')
-const { prepare, replicas } = require('./replica.js')
+const { prepare, refuseLateOpen, replicas } = require('./replica.js')
 const { asyncDispose } = require('./strong.js')
 
 const DEFAULT_BUCKET = 'default'
@@ -158,7 +158,10 @@ async function fromEnv(path, o = {}) {
   next.preventPrerendering(variables, Mirror, Bucket, Queue, ClusterAdmin)
   if (next.needsEmptyStore(variables)) return open()
   if (o.waitForReady !== undefined) variables.RINGKEEP_WAIT_FOR_READY = String(o.waitForReady)
-  if (addon.wouldSaveAtClose(directory, variables)) prepare()
+  if (addon.wouldSaveAtClose(directory, variables)) {
+    refuseLateOpen(variables)
+    prepare()
+  }
   const start = () => run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)
   return openBeforeProbe(() => next.patiently(start))
 }

@@ -69,6 +69,13 @@ describe('a replica', { concurrency: true }, () => {
     }
   })
 
+  test('the_first_open_within_a_request_is_refused', async (t) => {
+    const script = `const http = require('node:http')
+      const server = http.createServer(serve).listen(0, '127.0.0.1', () => http.get({ host: '127.0.0.1', port: server.address().port }))`
+    const replica = await start(t, script)
+    await replica.untilLogged('serves requests before it has opened its store')
+  })
+
   test('a_handler_that_only_closes_its_server_ends_the_process', async (t) => {
     const script = `const server = require('node:net').createServer().listen(0, '127.0.0.1')
       process.once('SIGTERM', () => setTimeout(() => server.close(), 100)); serve()`

@@ -20,9 +20,10 @@ import threading
 import time
 import traceback
 from types import CodeType, FrameType
-from typing import Any
+from typing import Any, NoReturn
 
 from . import _exit, _log, _ringkeep, _signals
+from .errors import InvalidArgument
 
 #: The exit code with which a shell reports SIGTERM.
 _TERMINATED = 128 + signal.SIGTERM
@@ -35,7 +36,9 @@ _JOB_INTERVAL = 0.01
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
 _WATCHER = "ringkeep-sigterm"
-_CLOSER = "ringkeep-exit"
+#: `PF_FORKNOEXEC` of Linux.
+_FORKED_WITHOUT_EXEC = 0x40
+_exit_at_once = os._exit
 #: The signal mask of a thread before its fork.
 _forking = threading.local()
 
@@ -47,6 +50,7 @@ class _Phase(enum.Enum):
 
 
 _phase = _Phase.RUNNING
+_is_prepared = False
 #: Whether `_terminate` was installed. uvicorn then calls it at its end.
 _has_handler = False
 #: The calls of `work` that have threads. The exit waits for their jobs.
@@ -55,11 +59,50 @@ workers: set[object] = set()
 
 def prepare() -> None:
     """Called before a node opens that is ephemeral or has an archive."""
+    global _is_prepared
+    if not _is_prepared and os.environ.get("RINGKEEP_ARCHIVE") == "none" and _is_in_request():
+        raise InvalidArgument(
+            "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
+            "call from_env at the start, at the top of a module or directly in a lifespan"
+        )
+    _is_prepared = True
     _log.log_deployment()
     handle_sigterm()
-    multiprocessing = sys.modules.get("multiprocessing")
-    if multiprocessing is not None and multiprocessing.parent_process() is not None:
-        _close_with_worker()
+    if _is_forked():
+        os._exit = _close_and_exit
+
+
+def _is_in_request() -> bool:
+    """Whether a server of ASGI or WSGI has called this. FastAPI runs its dependencies in the threads of AnyIO."""
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        scope, environ = frame.f_locals.get("scope"), frame.f_locals.get("environ")
+        if isinstance(scope, dict) and scope.get("type") in ("http", "websocket"):
+            return True
+        if isinstance(environ, dict) and "wsgi.version" in environ:
+            return True
+    return threading.current_thread().name.startswith("AnyIO worker")
+
+
+def _is_forked() -> bool:
+    """Whether this process has forked without an `exec`, perhaps before it has imported this module."""
+    try:
+        with open("/proc/self/stat", "rb") as stat:
+            return bool(int(stat.read().rpartition(b")")[2].split()[6]) & _FORKED_WITHOUT_EXEC)
+    except OSError:
+        return bool(sys.modules.keys() & {"multiprocessing.popen_fork", "multiprocessing.forkserver", "billiard", "rq"})
+
+
+def _close_and_exit(status: int) -> NoReturn:
+    """A forked child ends with `os._exit`, as in `multiprocessing`, Celery and RQ. That skips `atexit`."""
+    try:
+        if _ringkeep.has_unsaved_nodes() and not _exit.has_ended:
+            # Celery sends this to a child that has announced its end.
+            with contextlib.suppress(ValueError):
+                signal.signal(signal.SIGTERM, signal.SIG_IGN)
+            if not _exit.end():
+                status = status or 1
+    finally:
+        _exit_at_once(status)
 
 
 def handle_sigterm() -> None:
@@ -82,30 +125,6 @@ def _await_jobs() -> None:
         _ringkeep.stop_workers()
     while _ringkeep.are_workers_finishing():
         time.sleep(_JOB_INTERVAL)
-
-
-def _close_with_worker(_owner: object = None) -> None:
-    """A forked worker of `multiprocessing` skips `atexit`."""
-    sys.modules["multiprocessing.util"].Finalize(None, _end_after_threads, exitpriority=0)
-
-
-def _end_after_threads() -> None:
-    """The worker waits for its threads only after its finalizers. They may still use a store."""
-
-    def others() -> list[threading.Thread]:
-        waited = (thread for thread in threading.enumerate() if not thread.daemon and thread.name != _CLOSER)
-        return [thread for thread in waited if thread is not threading.main_thread() and thread.is_alive()]
-
-    def end() -> None:
-        while threads := others():
-            threads[0].join()
-        if not _exit.end():
-            _flush_and_exit(1)
-
-    if others():
-        threading.Thread(target=end, name=_CLOSER, daemon=False).start()
-    else:
-        end()
 
 
 def _install_handler() -> None:
@@ -239,7 +258,7 @@ def _flush_and_exit(code: int) -> None:
         logging.shutdown()
         sys.stdout.flush()
     finally:
-        os._exit(code)
+        _exit_at_once(code)
 
 
 def _block_before_fork() -> None:
@@ -258,8 +277,8 @@ def _reset_in_child() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         _has_handler = False
     # A worker that has inherited the store may take the node over.
-    if util := sys.modules.get("multiprocessing.util"):
-        util.register_after_fork(_exit, _close_with_worker)
+    if _is_prepared:
+        os._exit = _close_and_exit
     _unblock_after_fork()
 
 

@@ -100,6 +100,68 @@ def test_a_signal_without_a_handler_archives_the_store(tmp_path: Path, main: str
         assert db.get("last") == b"value"
 
 
+IN_A_CHILD_THAT_SKIPS_ATEXIT = """
+if os.fork() == 0:
+    start()
+    db.put("last", "value", timeout=60)
+    os._exit(0)
+sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+IN_A_HOST_THAT_SKIPS_PYTHON = """
+import ctypes
+start()
+db.put("last", "value", timeout=60)
+ctypes.PyDLL(None).exit(0)
+"""
+BESIDE_THE_ORPHAN_OF_A_KILLED_PROCESS = """
+os.environ["RINGKEEP_EPHEMERAL"] = "true"
+reader, writer = os.pipe()
+if os.fork() == 0:
+    os.close(writer)
+    start()
+    if os.fork() == 0:
+        os.read(reader, 1)
+    os.kill(os.getpid(), signal.SIGKILL)
+os.wait()
+start()
+db.put("last", "value", timeout=60)
+db.close()
+"""
+AFTER_A_SCRIPT_WITHOUT_THE_VARIABLES = """
+start()
+script = "import ringkeep; db = ringkeep.from_env('data'); print(flush=True); input()"
+variables = {name: value for name, value in os.environ.items() if not name.startswith("RINGKEEP")}
+running = subprocess.Popen([sys.executable, "-c", script], env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+running.stdout.readline()
+db.close()
+late = subprocess.run([sys.executable, "-c", script], env=variables, capture_output=True, input=b"")
+assert b"may not run its node" in late.stderr, late
+start()
+db.put("last", "value", timeout=60)
+db.close()
+running.kill()
+"""
+
+
+@pytest.mark.parametrize(
+    "main",
+    [IN_A_CHILD_THAT_SKIPS_ATEXIT, IN_A_HOST_THAT_SKIPS_PYTHON, BESIDE_THE_ORPHAN_OF_A_KILLED_PROCESS, AFTER_A_SCRIPT_WITHOUT_THE_VARIABLES],
+    ids=["in_a_child", "in_a_host", "beside_an_orphan", "after_a_script"],
+)
+def test_a_normal_end_archives_the_store(tmp_path: Path, main: str) -> None:
+    ended = run(tmp_path, main, close_ms=60_000)
+    assert ended.returncode == 0, ended.stderr
+    with ringkeep.open() as db:
+        db.cluster.restore(tmp_path / "archive").wait()
+        assert db.get("last") == b"value"
+
+
+def test_a_close_fails_if_the_process_of_the_node_lacks_the_archive(tmp_path: Path) -> None:
+    with ringkeep.open(tmp_path / "data", partitions=4):
+        ended = run(tmp_path, "ringkeep.from_env('data').close()", close_ms=60_000)
+    assert ended.returncode == 1 and "the archive lacks the writes of this process" in ended.stderr, ended.stderr
+
+
 def test_threads_open_their_stores_at_once(tmp_path: Path) -> None:
     ended = run(tmp_path, IN_MANY_THREADS, close_ms=60_000)
     assert ended.returncode == 0, ended.stderr

@@ -465,6 +465,22 @@ def test_a_closed_store_keeps_neither_files_nor_memory(run: Run, monkeypatch: py
     )
 
 
+def test_no_data_file_takes_the_place_of_a_closed_stream(run: Run, tmp_path: Path) -> None:
+    code = """
+        import contextlib, os, sys, ringkeep
+        with ringkeep.open(sys.argv[1], config={"memory_bytes": 64 << 20}) as db:
+            os.closerange(0, 3)
+            for number in range(5000):
+                db.put(str(number), bytes(10_000), timeout=60)
+                for stream in range(3):
+                    with contextlib.suppress(OSError):
+                        os.write(stream, b"a line of the log")
+    """
+    run(code, str(tmp_path / "data"))
+    with ringkeep.open(tmp_path / "data") as db:
+        assert sum(value == bytes(10_000) for _, value in db.scan()) == 5000
+
+
 def test_a_process_that_reads_its_own_directory_keeps_the_lock(run: Run, tmp_path: Path) -> None:
     code = """
         import sys, ringkeep

@@ -191,6 +191,29 @@ def test_celery_hands_over_during_a_long_task(platform: Platform) -> None:
     assert process.poll() is None
 
 
+@pytest.mark.parametrize(
+    "request_",
+    [
+        "(lambda environ: ringkeep.from_env('data'))({'wsgi.version': (1, 0)})",
+        "(lambda scope: ringkeep.from_env('data'))({'type': 'http'})",
+        "import anyio.to_thread; anyio.run(anyio.to_thread.run_sync, ringkeep.from_env, 'data')",
+    ],
+    ids=["wsgi", "asgi", "dependency_of_fastapi"],
+)
+def test_a_replica_without_an_archive_refuses_to_open_only_in_a_request(platform: Platform, request_: str) -> None:
+    assert platform.start("-c", "import ringkeep\n" + request_).wait(TIMEOUT) == 1
+    assert "serves requests before it has opened its store" in platform.log()
+    assert platform.start("-c", OPEN + request_).wait(TIMEOUT) == 0, platform.log()
+
+
+def test_a_script_does_not_make_a_server_leave(platform: Platform) -> None:
+    seeds = [str(platform.first.address)]
+    with ringkeep.open(platform.directory / "data", listen="127.0.0.1:0", seeds=seeds, ephemeral=True) as server:
+        server.ready(TIMEOUT)
+        assert platform.start("-c", OPEN, wait_for_ready="false", timeouts_close_ms="600000").wait(TIMEOUT) == 0
+        assert len(platform.members()) == 2
+
+
 POOL = """
 import multiprocessing
 

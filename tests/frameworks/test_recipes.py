@@ -218,8 +218,22 @@ def test_an_ephemeral_replica_of_next_passes_no_probe_before_its_store_is_open(
             replica.process.kill()
             replica.process.wait()
         alone = site.start(command, RINGKEEP_PATH=str(site.folder / f"data{len(site.servers)}"))
-        assert alone.first_status() == 200
+        alone.first_status()
         assert alone.visit() == 1
+        assert alone.probe() == 200
+
+
+def test_a_broken_release_of_next_passes_no_probe(site: Site) -> None:
+    site.write(*NEXT_FILES)
+    broken = "if (process.env.NEXT_RUNTIME === 'nodejs' && process.env.NEEDED) require('node:fs').readFileSync(process.env.NEEDED)\n"
+    (site.folder / "instrumentation.ts").write_text(broken + FILES["instrumentation.ts"])
+    (site.folder / "public").mkdir()
+    (site.folder / "public/health").write_text("ok")
+    run(site.folder, *NEXT, "build")
+    shutil.copytree(site.folder / "public", site.folder / ".next/standalone/public")
+    for command in (["node", ".next/standalone/server.js"], [*NEXT, "start", "--hostname", "127.0.0.1"]):
+        for mistake in ({"NEEDED": "missing"}, {"RINGKEEP_EPHEMERAL": "'true'"}, {"RINGKEEP_EPHEMERAL": "", "RINGKEEP_CONFIG": "missing"}):
+            assert site.start_replica(command, **mistake).first_status() == 503
 
 
 def test_next_refuses_an_ephemeral_store_without_the_plugin(site: Site) -> None:

@@ -67,6 +67,17 @@ INTERPRETERS = {"python": ["python", "-c"], "node": ["./node", "-e"]}
 HEALTHY_STEPS = {"restart", "scale"}
 
 
+#: Plays each step, manifest and language once.
+EACH_STEP_ONCE = [
+    "shipped:python:3:100:restart,crash0,crash3,serve20",
+    "plain:node:3:100:cron,secret,evict,scale",
+    "servers:rust:3:100:restart,evict",
+    "plain+archive:python:3:20:delete,recreate,zero,force",
+    "shipped+archive:node:3:20:kill_two,kill_all,deaf",
+    "plain+archive:node:3:20:crash_all",
+]
+
+
 def all_scenes():
     for manifest, language in COMMANDS:
         crashes = "crash0,crash3,serve20" if manifest == "shipped" else "crash0,crash3"
@@ -487,7 +498,9 @@ def build_images(options):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("scenes", nargs="*", help="each MANIFEST:LANGUAGE:REPLICAS:MEGABYTES:STEP,…; by default all")
-    parser.add_argument("--archive", action="store_true", help="by default, only the scenes with an archive")
+    selection = {"action": "store_const", "dest": "selection", "default": all_scenes()}
+    parser.add_argument("--archive", **selection, const=archive_scenes(), help="only the scenes with an archive")
+    parser.add_argument("--each-step-once", **selection, const=EACH_STEP_ONCE, help="only six scenes")
     parser.add_argument("--context", required=True, help="the context of kubectl")
     parser.add_argument("--image", required=True, help="a program that builds NAME:TAG from CONTEXT for the nodes")
     parser.add_argument("--base", help="the context of a stand-in for python:3.13-slim")
@@ -497,7 +510,7 @@ def main():
     options = parser.parse_args()
     options.logs.mkdir(parents=True, exist_ok=True)
     build_images(options)
-    scenes = options.scenes or (archive_scenes() if options.archive else all_scenes())
+    scenes = options.scenes or options.selection
     with ThreadPoolExecutor(options.at_once) as pool:
         verdicts = list(pool.map(lambda scene: play(scene, options), scenes))
     print(f"{verdicts.count(True)} passed, {verdicts.count(False)} failed. The logs are in {options.logs}")

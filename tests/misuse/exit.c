@@ -28,6 +28,22 @@ static void take_lock(const char *path) {
   GIVES(RK_OK, rk_lock(default_bucket(store), rk_str("k"), 3600000, 0, &lock, &err));
 }
 
+static rk_store *lasting;
+
+static void write_and_close(void) {
+  GIVES(RK_OK, rk_put(default_bucket(lasting), rk_str("k"), rk_str("last"), NULL, NULL, &err));
+  GIVES(RK_OK, rk_close(lasting, WAIT_MS, &err));
+  if (failures != 0) _exit(1);
+}
+
+static void use_store_at_exit(const char *path) {
+  GIVES(RK_OK, rk_open(path, "timeout_ms=60000", &lasting, &err));
+  HOLDS(atexit(write_and_close) == 0);
+}
+
+/* By then, the thread-local values of the calling thread are gone. */
+void an_exit_hook_can_use_a_store(void) { HOLDS(in_child(use_store_at_exit, NULL)); }
+
 /* Only a close releases the lock before its ttl, so that the second process gets it. */
 void exit_closes_the_ephemeral_nodes_of_its_own_process(void) {
   char path[] = "ephemeral-XXXXXX";

@@ -465,6 +465,7 @@ int main(void) {
   static const struct { const char *name; void (*run)(void); } tests[] = {
     /* First, so that its children inherit no threads' state. */
     { "exit_closes_the_ephemeral_nodes_of_its_own_process", exit_closes_the_ephemeral_nodes_of_its_own_process },
+    { "an_exit_hook_can_use_a_store", an_exit_hook_can_use_a_store },
     { "nulls_are_refused", nulls_are_refused },
     { "nulls_in_tasks_and_clears_are_refused",
       nulls_in_tasks_and_clears_are_refused },

@@ -55,6 +55,7 @@ void nulls_in_transactions_and_locks_are_refused(void);
 void wrong_conditions_and_lock_times_are_refused(void);
 void a_failed_condition_gives_the_present_value(void);
 void exit_closes_the_ephemeral_nodes_of_its_own_process(void);
+void an_exit_hook_can_use_a_store(void);
 void nulls_in_queues_feeds_and_mirrors_are_refused(void);
 void wrong_arguments_of_waits_change_nothing(void);
 void a_canceled_wait_loses_nothing(void);

@@ -141,6 +141,12 @@ pub(crate) fn fail_exit() {
     unsafe { pyo3::ffi::Py_AtExit(Some(fail)) };
 }
 
+/// Whether this process has a node that must be closed before it ends.
+#[pyfunction]
+pub(crate) fn has_unsaved_nodes() -> bool {
+    ringkeep_surface::exit::has_unsaved_nodes()
+}
+
 /// Closes all stores, because the process ends. Returns whether all with an archive have succeeded.
 #[pyfunction]
 pub(crate) fn close_all(py: Python<'_>) -> bool {

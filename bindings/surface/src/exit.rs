@@ -116,6 +116,18 @@ type Nodes = Mutex<Vec<Remembered>>;
 
 static NODES: Generations<Nodes> = Generations::new();
 static IS_TERMINATING: AtomicBool = AtomicBool::new(false);
+static HAS_EXIT_HOOK: AtomicBool = AtomicBool::new(false);
+
+/// For C, and for hosts that skip the exit hooks of their language, such as the main process of uWSGI.
+extern "C" fn close_at_exit() {
+    let _logged = std::panic::catch_unwind(close_saving);
+}
+
+/// Whether this process has a node that must be closed before it ends.
+#[must_use]
+pub fn has_unsaved_nodes() -> bool {
+    NODES.get().is_some_and(|nodes| !nodes.lock().is_empty())
+}
 
 /// Remembers a store until [`forget`], if it saves its data when it closes.
 pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
@@ -129,6 +141,9 @@ pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
     if driver_of(store).settings().saves_at_close()
         && let Ok(nodes) = NODES.get_or_make(|| Ok(Nodes::default()), drop)
     {
+        if !HAS_EXIT_HOOK.swap(true, Ordering::AcqRel) {
+            sigterm::at_exit(close_at_exit);
+        }
         nodes.lock().push(Remembered {
             scope: Arc::clone(scope),
             store: store.clone(),

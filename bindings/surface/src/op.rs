@@ -139,6 +139,9 @@ impl<T: Send + 'static> Op<T> {
             Body::Open(open) => open,
         };
         open.check()?;
+        if is_thread_ending() {
+            return Self(Body::Open(open)).wait_on_another_thread();
+        }
         let scope = Arc::clone(&open.scope);
         let _inside = scope.handle().enter();
         Parker::of_this_thread(|parker, waker| {
@@ -161,6 +164,18 @@ impl<T: Send + 'static> Op<T> {
         })
     }
 
+    #[cold]
+    fn wait_on_another_thread(self) -> Result<T> {
+        // A function pointer keeps the compiler from instantiating `wait` without end.
+        let never: fn() -> Result<()> = || Ok(());
+        let waiting = std::thread::Builder::new().spawn(move || self.wait(never));
+        let waiting =
+            waiting.map_err(|error| Error::io("a thread for a call at the exit", error))?;
+        waiting
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
     /// Polls the operation once on this thread. For callers that hold an interpreter lock: local operations
     /// complete here, and the caller releases the lock before it waits for the others.
     ///
@@ -173,6 +188,9 @@ impl<T: Send + 'static> Op<T> {
         };
         if let Err(error) = open.check() {
             return Ok(Err(error));
+        }
+        if is_thread_ending() {
+            return Err(Self(Body::Open(open)));
         }
         Parker::of_this_thread(|_, waker| match open.begin(waker) {
             Poll::Ready(result) => Ok(result),
@@ -306,6 +324,13 @@ impl<T> Op<T> {
         }
         self
     }
+}
+
+/// Whether this thread can no longer enter a runtime. `exit` destroys its thread-local values before it runs hooks and
+/// static destructors.
+#[inline]
+fn is_thread_ending() -> bool {
+    tokio::runtime::Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
 }
 
 /// Corrects an error if its operation repeats an earlier call.

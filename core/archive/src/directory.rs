@@ -135,6 +135,7 @@ impl Objects for Directory {
         self.run(name, move |files, path| {
             create_directories(parent(path))?;
             create_directories(parent(&draft))?;
+            ringkeep_platform::files::fill_standard_streams();
             let file = File::create_new(&draft)?;
             inherit_owner(&draft);
             let renamed =

@@ -134,7 +134,7 @@ define_settings! {
         cluster_name: Option<String> = None;
         /// Creates a new cluster in an empty directory.
         create: bool = false;
-        /// Shares one node between all processes that open this directory with `attach`. The first process
+        /// Shares the node of this directory with other processes. The first process
         /// runs the node, and the others are its clients. If it ends, another one takes over.
         attach: bool = false;
         /// Id of a dead member. When this node joins, it takes over that member's partitions. Ignored once it

@@ -109,6 +109,19 @@ fn signals_reach_the_child_processes_of_a_command() {
 }
 
 #[test]
+fn no_child_of_a_command_outlives_the_lock_after_a_signal() {
+    let node = Serving::start(&["--create"]);
+    for start in ["", "setsid"] {
+        let script =
+            format!("{start} sh -c \"trap '' TERM; echo begun; exec sleep 600\"; echo after");
+        let holder = Holder::start(&node, &[], &script);
+        signal(holder.child.id(), "-TERM");
+        let ended = holder.end();
+        assert_eq!((ended.code, ended.out.as_str()), (128 + 15, ""));
+    }
+}
+
+#[test]
 fn a_command_inherits_which_signals_are_ignored() {
     let node = Serving::start(&["--create"]);
     let lock = node.command(&[

@@ -2,11 +2,13 @@
 //! data directory runs the node. The others are its clients, over a socket in the directory. If the node's
 //! process ends, another one takes over.
 
+pub(crate) mod archive_mark;
 mod presence;
 mod socket;
 mod succession;
 mod visit;
 
+pub(crate) use presence::Presence;
 pub use visit::Visitor;
 pub(crate) use visit::{dismiss_visitor, engine_after_visitors};
 
@@ -20,7 +22,6 @@ use std::time::Duration;
 
 use crate::Node;
 use crate::lifecycle::refuse_servers;
-use presence::Presence;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
@@ -31,8 +32,6 @@ use ringkeep_store::{Defaults, Driver, Store, Succession, Target, driver_of};
 
 /// A file that exists while the process of the node has a Redis port.
 const REDIS_PORT: &str = "attach.redis";
-/// The file that exists if the last process of the node had an archive. It has a hash of the URL.
-const ARCHIVE: &str = "attach.archive";
 /// Pause between attempts to find or become the node. Short, so that a takeover takes far less than a second.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Pause after a failure that a quick retry does not fix, such as a full disk or a port in use.
@@ -300,13 +299,22 @@ impl AttachedCore {
             )
             .await
             {
-                Ok(opened) => node = Some(opened),
-                Err(error) if error.kind() == ErrorKind::Forked => break,
+                Ok(opened) => {
+                    opened.incarnations.presence.lock().take();
+                    node = Some(opened);
+                }
                 Err(error) if is_elsewhere(&error) => self.env.sleep(PAUSE).await,
                 Err(error) => return Err(error),
             }
         }
-        let Some(node) = node else { return Ok(()) };
+        let Some(node) = node else {
+            if last.is_some() {
+                let text = "a process without the setting ephemeral runs this node, so it has not handed over its data: \
+                    end that process, and start the application again";
+                return Err(Error::new(ErrorKind::Locked, text));
+            }
+            return archive_mark::check_written(self.directory(), &self.settings);
+        };
         let env = node.env().clone();
         // This future ends when another process attaches. The node then gives up leaving.
         let leaves = last.map(|last| -> BoxFuture<'static, ()> {
@@ -327,15 +335,15 @@ impl AttachedCore {
         loop {
             match self.take_over().await {
                 Ok(()) => return Ok(()),
-                Err(error) if !is_elsewhere(&error) => return Err(error),
+                Err(error) if !is_elsewhere(&error) && !self.lacks_archive() => return Err(error),
                 Err(_) if self.client_answers().await => {
-                    self.check_archive();
+                    archive_mark::warn_if_other(self.directory(), &self.settings);
                     self.env.spawn(Arc::clone(self).stand_by());
                     return Ok(());
                 }
                 Err(error)
                     if deadline.passed()
-                        && (error.is_taken() || error.kind() == ErrorKind::Forked) =>
+                        && (error.is_taken() || error.kind() != ErrorKind::Locked) =>
                 {
                     return Err(error);
                 }
@@ -362,6 +370,11 @@ impl AttachedCore {
         }
     }
 
+    /// Whether this process can only be a client of the node.
+    fn lacks_archive(&self) -> bool {
+        archive_mark::check_takeover(self.directory(), &self.settings).is_err()
+    }
+
     /// Opens the node here, unless another process runs it.
     async fn take_over(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
@@ -373,9 +386,11 @@ impl AttachedCore {
                 "process 1 of this container is ending",
             ));
         }
+        archive_mark::check_takeover(self.directory(), &self.settings)?;
         let env = Env::system(self.env.handle().clone())?;
         let node = (self.open)(self.settings.clone(), env).await?;
-        self.note_archive();
+        // The presence of this process counts instead.
+        node.incarnations.presence.lock().take();
         let served = match self.check_open() {
             Ok(()) => node.incarnations.serve_at_socket(&self.socket).await,
             closed => closed,
@@ -392,36 +407,6 @@ impl AttachedCore {
         let _first = self.node.set(node);
         self.found.replace(true);
         Ok(())
-    }
-
-    /// Warns if the last process of the node had an archive, and this one has none.
-    fn note_archive(&self) {
-        let path = self.directory().join(ARCHIVE);
-        if let Some(hash) = self.archive_hash() {
-            let _only_for_the_warning = std::fs::write(&path, hash);
-            ringkeep_platform::files::inherit_owner(&path);
-        } else if std::fs::remove_file(path).is_ok() {
-            crate::notice::warn(
-                "this node no longer writes its archive, because this process runs it now: give the setting archive \
-                to all processes",
-            );
-        }
-    }
-
-    /// Warns if this process has an archive, and the one that runs the node has none or another one.
-    fn check_archive(&self) {
-        let running = std::fs::read_to_string(self.directory().join(ARCHIVE)).ok();
-        if self.settings.archive.is_some() && running != self.archive_hash() {
-            crate::notice::warn(
-                "the setting archive has no effect yet, because the process that runs this node lacks it or has another \
-                one: restart that process with the setting",
-            );
-        }
-    }
-
-    fn archive_hash(&self) -> Option<String> {
-        let url = self.settings.archive.as_ref()?.trim_end_matches('/');
-        Some(xxhash_rust::xxh3::xxh3_64(url.as_bytes()).to_string())
     }
 
     /// Warns if the last process of the node had a Redis port, and this one has none.

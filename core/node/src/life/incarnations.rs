@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::observe::sole_writes;
 use super::{driver, marks};
 use crate::NodeCore;
+use crate::attached::Presence;
 use crate::features::capabilities;
 use crate::lifecycle::{Host, LeaveUntil, start};
 use crate::notice;
@@ -46,6 +47,8 @@ pub(crate) struct Incarnations {
     disk: Mutex<Arc<dyn Engine>>,
     /// The path of the socket for other processes, if there is one.
     socket: Mutex<Option<String>>,
+    /// Keeps an ephemeral node in the cluster when the processes that have attached to it end.
+    pub(crate) presence: Mutex<Option<Presence>>,
     /// Held while one incarnation replaces another.
     turn: tokio::sync::Mutex<()>,
     closed: AtomicBool,
@@ -77,6 +80,7 @@ impl Incarnations {
             current: Watched::new(core),
             disk: Mutex::new(disk),
             socket: Mutex::default(),
+            presence: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             closed: AtomicBool::new(false),
         });
@@ -358,6 +362,7 @@ impl Incarnations {
 
     fn mark_closed(&self) {
         self.closed.store(true, Ordering::Release);
+        self.presence.lock().take();
         // Wakes the operations that wait for the next incarnation.
         self.current.change(|_| {});
     }

@@ -12,8 +12,7 @@ use super::identity::Identity;
 use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::archive::ArchiveStatus;
-use crate::attached::socket_in;
-use crate::attached::{dismiss_visitor, engine_after_visitors};
+use crate::attached::{Presence, archive_mark, dismiss_visitor, engine_after_visitors, socket_in};
 use crate::ephemeral::{Arrival, Departures};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::life::{self, Incarnation, Incarnations, marks};
@@ -52,6 +51,12 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     };
     hide_from_tools(&directory);
     let node = open_on(engine, settings, env).await?;
+    let settings = &node.incarnations.host.settings;
+    archive_mark::write(&directory, settings);
+    if settings.ephemeral {
+        // Otherwise a process that attaches would take itself for the last one.
+        *node.incarnations.presence.lock() = Presence::enter(&directory).unwrap_or_default();
+    }
     // The mark of an earlier visitor would delay the next process that attaches.
     dismiss_visitor(&directory);
     Ok(node)
@@ -136,7 +141,8 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
     settings.validate()?;
     refuse_servers(&settings)?;
     if settings.attach {
-        let text = "attach: this function only opens a node; open the store with Attached::open";
+        let text = "attach: a server does not share its node in turns. Leave it out; applications can attach to it \
+            anyway. In Rust, use Attached::open";
         return Err(Error::invalid(text));
     }
     let opened = async {

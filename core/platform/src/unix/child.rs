@@ -24,6 +24,8 @@ pub struct Supervisor {
     watchdog: Watchdog,
     signals: Signals,
     child_ended: Listener,
+    /// Whether the command was told to end.
+    is_stopping: bool,
 }
 
 impl Supervisor {
@@ -47,6 +49,7 @@ impl Supervisor {
             watchdog,
             signals,
             child_ended,
+            is_stopping: false,
         })
     }
 
@@ -69,7 +72,7 @@ impl Supervisor {
         tokio::select! {
             biased;
             () = self.child_ended.received() => {}
-            signal = self.signals.next() => self.send(signal, child),
+            signal = self.signals.next() => self.pass_on(signal, child),
         }
     }
 
@@ -83,9 +86,23 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Leaves the children of a command alone that has ended by itself.
+    /// Leaves the children of a command alone that has ended by itself. After a signal, they end with it.
     pub fn dismiss(self) -> io::Result<()> {
+        if self.is_stopping {
+            return Ok(());
+        }
         self.watchdog.dismiss()
+    }
+
+    fn pass_on(&mut self, signal: Signal, child: &Child) {
+        if ![Signal::USR1, Signal::USR2].contains(&signal) {
+            self.is_stopping = true;
+            // Once a shell has ended, nobody can find its children.
+            for pid in descendants(child.id()) {
+                let _killed_watchdog = self.watchdog.watch(pid);
+            }
+        }
+        self.send(signal, child);
     }
 
     fn send(&self, signal: Signal, child: &Child) {
@@ -112,6 +129,23 @@ fn send(signal: Signal, pid: Pid, group: Option<Pid>) {
         let _sent = kill_process_group(group, signal)
             .and_then(|()| kill_process_group(group, Signal::CONT));
     }
+}
+
+/// Only Linux lists them.
+fn descendants(pid: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut found = Vec::new();
+    for thread in threads {
+        let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        for child in children.split_whitespace().flat_map(str::parse) {
+            found.push(child);
+            found.extend(descendants(child));
+        }
+    }
+    found
 }
 
 /// Whether this program runs in the foreground of a terminal, wherever its standard input comes from.

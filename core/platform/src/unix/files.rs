@@ -2,12 +2,12 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, FallocateFlags, Gid, Uid, chownat, fallocate, statvfs};
-use rustix::io::Errno;
+use rustix::fs::{AtFlags, FallocateFlags, Gid, Mode, OFlags, Uid, chownat, fallocate, statvfs};
+use rustix::io::{Errno, fcntl_getfd};
 use rustix::process::geteuid;
 
 use crate::DiskSpace;
@@ -42,9 +42,30 @@ pub fn would_lock_out(file: &Path) -> bool {
         && directory.is_some_and(is_shared)
 }
 
+/// Opens `/dev/null` in place of each closed standard stream. Otherwise the next file would get its number, and with it
+/// whatever the application prints.
+pub fn fill_standard_streams() {
+    let streams = [
+        io::stdin().as_fd(),
+        io::stdout().as_fd(),
+        io::stderr().as_fd(),
+    ]
+    .map(fcntl_getfd);
+    for _ in streams.iter().filter(|flags| flags.is_err()) {
+        let filler = rustix::fs::open(c"/dev/null", OFlags::RDWR, Mode::empty());
+        if let Some(filler) = filler
+            .ok()
+            .filter(|filler| filler.as_raw_fd() <= libc::STDERR_FILENO)
+        {
+            std::mem::forget(filler);
+        }
+    }
+}
+
 /// Options for a file in a private directory. A new file is private, too. They refuse a symbolic link.
 #[must_use]
 pub fn options() -> OpenOptions {
+    fill_standard_streams();
     let mut options = OpenOptions::new();
     options.mode(0o600).custom_flags(libc::O_NOFOLLOW);
     options

@@ -40,10 +40,11 @@ extern "C" fn end_turn() {
 
 /// A file that forked children close, after [`close_files_on_fork`].
 #[derive(Debug)]
-pub(super) struct UnsharedFile(Option<File>);
+pub struct UnsharedFile(Option<File>);
 
 impl UnsharedFile {
-    pub(super) fn open(open: impl FnOnce() -> io::Result<File>) -> io::Result<Self> {
+    /// Opens it while no fork happens.
+    pub fn open(open: impl FnOnce() -> io::Result<File>) -> io::Result<Self> {
         between_forks(|| {
             let file = open()?;
             set_unshared(&file, true);
@@ -51,7 +52,10 @@ impl UnsharedFile {
         })
     }
 
-    pub(super) fn file(&self) -> &File {
+    /// The file itself.
+    #[must_use]
+    #[expect(clippy::missing_panics_doc, reason = "only the drop takes the file")]
+    pub fn file(&self) -> &File {
         self.0.as_ref().expect("only the drop takes the file")
     }
 }

@@ -134,6 +134,12 @@ pub fn follow_handler(work: fn()) -> io::Result<()> {
     TERM.watch(action, action.sa_sigaction, work)
 }
 
+/// Runs a hook at a normal end of the process, unless no memory is left for it. The library must never be unloaded.
+pub fn at_exit(hook: extern "C" fn()) {
+    // SAFETY: the call only stores the pointer to a safe function.
+    unsafe { libc::atexit(hook) };
+}
+
 /// Ends the process as SIGINT would have, if that has come. Otherwise with the code with which a shell reports SIGTERM.
 pub fn exit() -> ! {
     let mut number = libc::SIGTERM;

@@ -12,10 +12,12 @@ use rustix::process::Pid;
 /// itself. Only Linux lists the children of a process. They matter if they are not in the command's group.
 ///
 /// `$1` is the length of a step in seconds. `$2` is the command's group as `-ID`, or empty. The script reads the
-/// command's pid, and waits until its input closes. Then it sends SIGTERM, and SIGKILL if anything outlasts all steps.
+/// command's pid, and those of its descendants until its input closes. Then it sends SIGTERM, and SIGKILL if anything outlasts all steps.
 const SCRIPT: &str = r#"
 trap '' HUP INT QUIT TERM
-read -r pid && read -r end
+others=
+read -r pid
+while read -r more; do others="$others $more"; done
 groups=${2:+$2 ${pid:+-$pid}}
 tree() {
   echo "$1"
@@ -29,7 +31,7 @@ runs() {
   for process in $all; do kill -s 0 -- "$process" && return; done
   return 1
 }
-known=${pid:+$(tree "$pid")}
+known=$(for process in $pid $others; do tree "$process"; done)
 all="$groups $known"
 kill -s TERM -- ${groups:-$known}
 kill -s CONT -- $all
@@ -93,7 +95,7 @@ impl Watchdog {
         self.group
     }
 
-    /// Names the command once it has started.
+    /// Names the command once it has started, or later one of its descendants.
     pub(super) fn watch(&mut self, pid: u32) -> io::Result<()> {
         if let Some(input) = &mut self.shell.stdin {
             input.write_all(format!("{pid}\n").as_bytes())?;

@@ -34,6 +34,9 @@ pub fn would_lock_out(_file: &Path) -> bool {
     false
 }
 
+/// Does nothing: the standard streams have no fixed numbers.
+pub fn fill_standard_streams() {}
+
 /// Options for a file in a private directory. A new file inherits its permissions.
 #[must_use]
 pub fn options() -> OpenOptions {

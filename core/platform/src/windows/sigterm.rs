@@ -12,6 +12,9 @@ pub fn follow_handler(_work: fn()) -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing: Windows runs the exit hooks of a DLL after it has ended all other threads.
+pub fn at_exit(_hook: extern "C" fn()) {}
+
 /// Ends the process with the code with which a Unix shell reports SIGTERM.
 pub fn exit() -> ! {
     std::process::exit(143)

@@ -358,6 +358,7 @@ impl Shared {
 
     /// Flushes the oldest sealed memtable. The caller holds `flushing`.
     pub(super) fn flush_oldest(&self) -> Result<()> {
+        ringkeep_platform::files::fill_standard_streams();
         let (table, newer) = {
             let stack = self.stack.read();
             let Some(table) = stack.sealed.front().cloned() else {

@@ -190,6 +190,7 @@ impl Tables {
         exceptions: &Exceptions,
         go_on: &mut dyn FnMut() -> bool,
     ) -> Result<()> {
+        ringkeep_platform::files::fill_standard_streams();
         let written = step.run(view, &self.files, self.table_bytes, exceptions, go_on);
         let Some(tables) = written.map_err(|error| in_folder(error, &self.folder))? else {
             return Ok(());
