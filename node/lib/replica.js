@@ -34,8 +34,8 @@ let hasOpened = false
 
 /** Called before such a node opens. Next.js has its own guard. */
 function refuseLateOpen({ RINGKEEP_ARCHIVE }) {
-  const isResponding = () => process._getActiveHandles?.().some((handle) => handle._httpMessage instanceof require('node:http').ServerResponse)
-  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && isResponding()) {
+  const hasClients = () => process._getActiveHandles?.().some(({ server }) => typeof server?.closeAllConnections === 'function')
+  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && hasClients()) {
     throw invalid('this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: await fromEnv before you listen')
   }
   hasOpened = true

@@ -14,6 +14,8 @@ from ._types import LogLevel
 
 _LEVELS = {"error": logging.ERROR, "warn": logging.WARNING, "info": logging.INFO, "debug": logging.DEBUG}
 _thread: threading.Thread | None = None
+#: The process of that thread. After a fork of uWSGI, Python believes that the parent's threads still run.
+_thread_pid = 0
 #: Held while the thread is replaced. It is reentrant, because greenlets share their thread.
 _lock = threading.RLock()
 
@@ -48,8 +50,12 @@ def log_deployment() -> None:
     if _is_in_pool():
         return
     with _lock:
-        if _thread is None or not _thread.is_alive():
+        if _own_thread() is None:
             _listen(_log_notice, "info")
+
+
+def _own_thread() -> threading.Thread | None:
+    return _thread if _thread is not None and _thread.is_alive() and _thread_pid == os.getpid() else None
 
 
 def _is_in_pool() -> bool:
@@ -57,9 +63,9 @@ def _is_in_pool() -> bool:
 
 
 def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) -> None:
-    global _thread
+    global _thread, _thread_pid
     with _lock:
-        earlier = _thread
+        earlier = _own_thread()
         if receive is None:
             _ringkeep.log_end()
             _thread = None
@@ -67,7 +73,7 @@ def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) ->
             arguments = (_ringkeep.log_listen(level), receive)
             thread = threading.Thread(target=_forward, args=arguments, name="ringkeep-log", daemon=True)
             thread.start()
-            _thread = thread
+            _thread, _thread_pid = thread, os.getpid()
     # A handler of that thread may need the lock, or one that a calling handler holds.
     if earlier is not None and threading.current_thread().name != earlier.name:
         # With gevent, only the timeout keeps the hub running.

@@ -60,10 +60,10 @@ workers: set[object] = set()
 def prepare() -> None:
     """Called before a node opens that is ephemeral or has an archive."""
     global _is_prepared
-    if not _is_prepared and os.environ.get("RINGKEEP_ARCHIVE") == "none" and _is_in_request():
+    if not _is_prepared and os.environ.get("RINGKEEP_ARCHIVE") == "none" and _has_clients():
         raise InvalidArgument(
             "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
-            "call from_env at the start, at the top of a module or directly in a lifespan"
+            "call from_env at the start, at the top of a module or in a lifespan"
         )
     _is_prepared = True
     _log.log_deployment()
@@ -72,15 +72,21 @@ def prepare() -> None:
         os._exit = _close_and_exit
 
 
-def _is_in_request() -> bool:
-    """Whether a server of ASGI or WSGI has called this. FastAPI runs its dependencies in the threads of AnyIO."""
-    for frame, _ in traceback.walk_stack(sys._getframe()):
-        scope, environ = frame.f_locals.get("scope"), frame.f_locals.get("environ")
-        if isinstance(scope, dict) and scope.get("type") in ("http", "websocket"):
-            return True
-        if isinstance(environ, dict) and "wsgi.version" in environ:
-            return True
-    return threading.current_thread().name.startswith("AnyIO worker")
+def _has_clients() -> bool:
+    """Whether this process has accepted a connection that is still open. Only Linux tells."""
+    own = _sockets(os.getpid())
+
+    def rows(table: str, inode_column: int) -> list[list[str]]:
+        try:
+            with open(f"/proc/net/{table}", errors="replace") as lines:
+                return [row for row in map(str.split, lines) if row[inode_column:] and f"socket:[{row[inode_column]}]" in own]
+        except OSError:
+            return []
+
+    # The port or the path of each socket, and whether it listens.
+    ends = {(row[1].rpartition(":")[2], row[3] == "0A") for row in rows("tcp", 9) + rows("tcp6", 9)}
+    ends |= {(row[7], row[3] == "00010000") for row in rows("unix", 6) if row[7:]}
+    return any(listens and (address, False) in ends for address, listens in ends)
 
 
 def _is_forked() -> bool:

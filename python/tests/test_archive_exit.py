@@ -113,6 +113,16 @@ start()
 db.put("last", "value", timeout=60)
 ctypes.PyDLL(None).exit(0)
 """
+AFTER_A_FORK_THAT_SKIPS_PYTHON = """
+import ctypes
+start()
+if ctypes.PyDLL(None).fork() == 0:
+    from ringkeep import _exit
+    signal.alarm(60)
+    os._exit(not _exit.end())
+assert os.wait()[1] == 0
+db.put("last", "value", timeout=60)
+"""
 BESIDE_THE_ORPHAN_OF_A_KILLED_PROCESS = """
 os.environ["RINGKEEP_EPHEMERAL"] = "true"
 reader, writer = os.pipe()
@@ -145,8 +155,14 @@ running.kill()
 
 @pytest.mark.parametrize(
     "main",
-    [IN_A_CHILD_THAT_SKIPS_ATEXIT, IN_A_HOST_THAT_SKIPS_PYTHON, BESIDE_THE_ORPHAN_OF_A_KILLED_PROCESS, AFTER_A_SCRIPT_WITHOUT_THE_VARIABLES],
-    ids=["in_a_child", "in_a_host", "beside_an_orphan", "after_a_script"],
+    [
+        IN_A_CHILD_THAT_SKIPS_ATEXIT,
+        IN_A_HOST_THAT_SKIPS_PYTHON,
+        AFTER_A_FORK_THAT_SKIPS_PYTHON,
+        BESIDE_THE_ORPHAN_OF_A_KILLED_PROCESS,
+        AFTER_A_SCRIPT_WITHOUT_THE_VARIABLES,
+    ],
+    ids=["in_a_child", "in_a_host", "after_a_fork_of_c", "beside_an_orphan", "after_a_script"],
 )
 def test_a_normal_end_archives_the_store(tmp_path: Path, main: str) -> None:
     ended = run(tmp_path, main, close_ms=60_000)
@@ -156,8 +172,9 @@ def test_a_normal_end_archives_the_store(tmp_path: Path, main: str) -> None:
         assert db.get("last") == b"value"
 
 
-def test_a_close_fails_if_the_process_of_the_node_lacks_the_archive(tmp_path: Path) -> None:
-    with ringkeep.open(tmp_path / "data", partitions=4):
+@pytest.mark.parametrize("other", [None, "other"])
+def test_a_close_fails_if_the_process_of_the_node_lacks_the_archive(tmp_path: Path, other: str | None) -> None:
+    with ringkeep.open(tmp_path / "data", partitions=4, archive=other and (tmp_path / other).as_uri()):
         ended = run(tmp_path, "ringkeep.from_env('data').close()", close_ms=60_000)
     assert ended.returncode == 1 and "the archive lacks the writes of this process" in ended.stderr, ended.stderr
 

@@ -191,19 +191,28 @@ def test_celery_hands_over_during_a_long_task(platform: Platform) -> None:
     assert process.poll() is None
 
 
-@pytest.mark.parametrize(
-    "request_",
-    [
-        "(lambda environ: ringkeep.from_env('data'))({'wsgi.version': (1, 0)})",
-        "(lambda scope: ringkeep.from_env('data'))({'type': 'http'})",
-        "import anyio.to_thread; anyio.run(anyio.to_thread.run_sync, ringkeep.from_env, 'data')",
-    ],
-    ids=["wsgi", "asgi", "dependency_of_fastapi"],
-)
-def test_a_replica_without_an_archive_refuses_to_open_only_in_a_request(platform: Platform, request_: str) -> None:
-    assert platform.start("-c", "import ringkeep\n" + request_).wait(TIMEOUT) == 1
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize(("family", "address"), [("AF_INET", ("127.0.0.1", 0)), ("AF_UNIX", "")])
+def test_a_replica_without_an_archive_refuses_a_first_open_while_it_serves(platform: Platform, family: str, address: object) -> None:
+    listen = f"""
+import ringkeep, socket
+server = socket.create_server({address!r}, family=socket.{family})
+client = socket.socket(socket.{family})
+client.connect(server.getsockname())
+"""
+    accept = "accepted = server.accept()\n"
+    assert platform.start("-c", listen + accept + OPEN).wait(TIMEOUT) == 1
     assert "serves requests before it has opened its store" in platform.log()
-    assert platform.start("-c", OPEN + request_).wait(TIMEOUT) == 0, platform.log()
+    assert platform.start("-c", listen + OPEN + accept + OPEN).wait(TIMEOUT) == 0, platform.log()
+
+
+def test_a_script_without_the_seeds_does_not_run_a_member(platform: Platform) -> None:
+    process = platform.start("-c", OPEN + SERVE + "serve()")
+    platform.until_logged("serving")
+    process.kill()
+    process.wait()
+    with pytest.raises(ringkeep.errors.InvalidArgument, match="lacks the setting seeds"):
+        ringkeep.from_env(platform.directory / "data")
 
 
 def test_a_script_does_not_make_a_server_leave(platform: Platform) -> None:

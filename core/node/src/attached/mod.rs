@@ -2,7 +2,7 @@
 //! data directory runs the node. The others are its clients, over a socket in the directory. If the node's
 //! process ends, another one takes over.
 
-pub(crate) mod archive_mark;
+pub(crate) mod last_settings;
 mod presence;
 mod socket;
 mod succession;
@@ -313,7 +313,7 @@ impl AttachedCore {
                     end that process, and start the application again";
                 return Err(Error::new(ErrorKind::Locked, text));
             }
-            return archive_mark::check_written(self.directory(), &self.settings);
+            return last_settings::check_archive(self.directory(), &self.settings);
         };
         let env = node.env().clone();
         // This future ends when another process attaches. The node then gives up leaving.
@@ -335,9 +335,13 @@ impl AttachedCore {
         loop {
             match self.take_over().await {
                 Ok(()) => return Ok(()),
-                Err(error) if !is_elsewhere(&error) && !self.lacks_archive() => return Err(error),
+                Err(error) if !is_elsewhere(&error) && !self.lacks_settings() => return Err(error),
                 Err(_) if self.client_answers().await => {
-                    archive_mark::warn_if_other(self.directory(), &self.settings);
+                    if let Err(error) =
+                        last_settings::check_archive(self.directory(), &self.settings)
+                    {
+                        crate::notice::warn(error.message());
+                    }
                     self.env.spawn(Arc::clone(self).stand_by());
                     return Ok(());
                 }
@@ -371,8 +375,8 @@ impl AttachedCore {
     }
 
     /// Whether this process can only be a client of the node.
-    fn lacks_archive(&self) -> bool {
-        archive_mark::check_takeover(self.directory(), &self.settings).is_err()
+    fn lacks_settings(&self) -> bool {
+        last_settings::check_takeover(self.directory(), &self.settings).is_err()
     }
 
     /// Opens the node here, unless another process runs it.
@@ -386,7 +390,7 @@ impl AttachedCore {
                 "process 1 of this container is ending",
             ));
         }
-        archive_mark::check_takeover(self.directory(), &self.settings)?;
+        last_settings::check_takeover(self.directory(), &self.settings)?;
         let env = Env::system(self.env.handle().clone())?;
         let node = (self.open)(self.settings.clone(), env).await?;
         // The presence of this process counts instead.

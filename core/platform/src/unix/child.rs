@@ -95,8 +95,9 @@ impl Supervisor {
     }
 
     fn pass_on(&mut self, signal: Signal, child: &Child) {
-        if ![Signal::USR1, Signal::USR2].contains(&signal) {
-            self.is_stopping = true;
+        self.is_stopping |= ![Signal::USR1, Signal::USR2].contains(&signal);
+        // After other signals, the command may go on until these ids belong to other processes.
+        if signal == Signal::TERM {
             // Once a shell has ended, nobody can find its children.
             for pid in descendants(child.id()) {
                 let _killed_watchdog = self.watchdog.watch(pid);
