@@ -34,8 +34,9 @@ let hasOpened = false
 
 /** Called before such a node opens. Next.js has its own guard. */
 function refuseLateOpen({ RINGKEEP_ARCHIVE }) {
-  const hasClients = () => process._getActiveHandles?.().some(({ server }) => typeof server?.closeAllConnections === 'function')
-  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && hasClients()) {
+  // A worker of `cluster` has no listener of its own.
+  const isServing = () => process._getActiveHandles?.().some((handle) => (handle.server ?? handle) instanceof require('node:net').Server)
+  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && isServing()) {
     throw invalid('this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: await fromEnv before you listen')
   }
   hasOpened = true

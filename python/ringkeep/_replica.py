@@ -36,6 +36,8 @@ _JOB_INTERVAL = 0.01
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
 _WATCHER = "ringkeep-sigterm"
+#: Where the processes of a directory reach its node.
+_NODE_SOCKET = "/attach.sock"
 #: `PF_FORKNOEXEC` of Linux.
 _FORKED_WITHOUT_EXEC = 0x40
 _exit_at_once = os._exit
@@ -85,7 +87,7 @@ def _has_clients() -> bool:
 
     # The port or the path of each socket, and whether it listens.
     ends = {(row[1].rpartition(":")[2], row[3] == "0A") for row in rows("tcp", 9) + rows("tcp6", 9)}
-    ends |= {(row[7], row[3] == "00010000") for row in rows("unix", 6) if row[7:]}
+    ends |= {(row[7], row[3] == "00010000") for row in rows("unix", 6) if row[7:] and not row[-1].endswith(_NODE_SOCKET)}
     return any(listens and (address, False) in ends for address, listens in ends)
 
 

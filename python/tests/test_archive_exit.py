@@ -137,6 +137,20 @@ start()
 db.put("last", "value", timeout=60)
 db.close()
 """
+BESIDE_A_SCRIPT_WITH_ANOTHER_ARCHIVE = """
+os.environ["RINGKEEP_EPHEMERAL"] = "true"
+start()
+scripts = []
+for archive in ("none", os.environ["RINGKEEP_ARCHIVE"] + "2"):
+    command = [sys.executable, "-c", "import ringkeep; db = ringkeep.from_env('data'); print(flush=True); input()"]
+    scripts.append(subprocess.Popen(command, env=os.environ | {"RINGKEEP_ARCHIVE": archive}, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+    scripts[-1].stdout.readline()
+db.put("last", "value", timeout=60)
+db.close()
+for script in scripts:
+    script.communicate(b"end")
+assert not os.path.exists("archive2")
+"""
 AFTER_A_SCRIPT_WITHOUT_THE_VARIABLES = """
 start()
 script = "import ringkeep; db = ringkeep.from_env('data'); print(flush=True); input()"
@@ -160,9 +174,10 @@ running.kill()
         IN_A_HOST_THAT_SKIPS_PYTHON,
         AFTER_A_FORK_THAT_SKIPS_PYTHON,
         BESIDE_THE_ORPHAN_OF_A_KILLED_PROCESS,
+        BESIDE_A_SCRIPT_WITH_ANOTHER_ARCHIVE,
         AFTER_A_SCRIPT_WITHOUT_THE_VARIABLES,
     ],
-    ids=["in_a_child", "in_a_host", "after_a_fork_of_c", "beside_an_orphan", "after_a_script"],
+    ids=["in_a_child", "in_a_host", "after_a_fork_of_c", "beside_an_orphan", "beside_a_script", "after_a_script"],
 )
 def test_a_normal_end_archives_the_store(tmp_path: Path, main: str) -> None:
     ended = run(tmp_path, main, close_ms=60_000)

@@ -111,13 +111,17 @@ fn signals_reach_the_child_processes_of_a_command() {
 #[test]
 fn no_child_of_a_command_outlives_the_lock_after_a_signal() {
     let node = Serving::start(&["--create"]);
-    for start in ["", "setsid"] {
+    for (start, name, number) in [
+        ("", "-TERM", 15),
+        ("setsid", "-TERM", 15),
+        ("setsid", "-HUP", 1),
+    ] {
         let script =
             format!("{start} sh -c \"trap '' TERM; echo begun; exec sleep 600\"; echo after");
         let holder = Holder::start(&node, &[], &script);
-        signal(holder.child.id(), "-TERM");
+        signal(holder.child.id(), name);
         let ended = holder.end();
-        assert_eq!((ended.code, ended.out.as_str()), (128 + 15, ""));
+        assert_eq!((ended.code, ended.out.as_str()), (128 + number, ""));
     }
 }
 

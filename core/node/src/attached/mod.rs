@@ -248,6 +248,11 @@ impl AttachedCore {
             self.become_present(directory).await?;
         }
         self.begin().await?;
+        if self.node.get().is_none() && self.check_succession().is_err() {
+            // The others must not leave the handover to this process.
+            self.presence.lock().take();
+            return Ok(());
+        }
         self.become_present(directory)
             .await
             .inspect_err(|_| self.abandon())
@@ -293,6 +298,7 @@ impl AttachedCore {
         let last = self.outlast_others(OTHERS_END_TIME.min(timeout / 8)).await;
         let mut node = self.node.get().cloned();
         while node.is_none() && last.is_some() && !deadline.passed() {
+            self.check_succession()?;
             match (self.open)(
                 self.settings.clone(),
                 Env::system(self.env.handle().clone())?,
@@ -379,6 +385,16 @@ impl AttachedCore {
         last_settings::check_takeover(self.directory(), &self.settings).is_err()
     }
 
+    fn check_succession(&self) -> Result<()> {
+        last_settings::check_succession(self.directory(), &self.settings)
+    }
+
+    /// Takes over from the process to which this one has attached.
+    async fn succeed(&self) -> Result<()> {
+        self.check_succession()?;
+        self.take_over().await
+    }
+
     /// Opens the node here, unless another process runs it.
     async fn take_over(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
@@ -450,7 +466,7 @@ impl AttachedCore {
             }
             self.found.replace(false);
             while !self.closed() {
-                let Err(error) = self.take_over().await else {
+                let Err(error) = self.succeed().await else {
                     tracing::info!(
                         socket = self.socket,
                         "the process that ran the node has ended; this process runs it now"

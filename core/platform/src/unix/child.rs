@@ -24,8 +24,8 @@ pub struct Supervisor {
     watchdog: Watchdog,
     signals: Signals,
     child_ended: Listener,
-    /// Whether the command was told to end.
-    is_stopping: bool,
+    /// Set once the command was told to end: its descendants of that moment, each with the time of its start.
+    signalled: Option<Vec<(u32, String)>>,
 }
 
 impl Supervisor {
@@ -49,7 +49,7 @@ impl Supervisor {
             watchdog,
             signals,
             child_ended,
-            is_stopping: false,
+            signalled: None,
         })
     }
 
@@ -87,21 +87,30 @@ impl Supervisor {
     }
 
     /// Leaves the children of a command alone that has ended by itself. After a signal, they end with it.
-    pub fn dismiss(self) -> io::Result<()> {
-        if self.is_stopping {
-            return Ok(());
+    pub fn dismiss(mut self) -> io::Result<()> {
+        let Some(signalled) = self.signalled.take() else {
+            return self.watchdog.dismiss();
+        };
+        for (pid, start) in signalled {
+            // The command may have gone on for long, and another process may have this id.
+            if start_time(pid) == Some(start) {
+                let _killed_watchdog = self.watchdog.watch(pid);
+            }
         }
-        self.watchdog.dismiss()
+        Ok(())
     }
 
     fn pass_on(&mut self, signal: Signal, child: &Child) {
-        self.is_stopping |= ![Signal::USR1, Signal::USR2].contains(&signal);
-        // After other signals, the command may go on until these ids belong to other processes.
-        if signal == Signal::TERM {
+        if ![Signal::USR1, Signal::USR2].contains(&signal) {
             // Once a shell has ended, nobody can find its children.
-            for pid in descendants(child.id()) {
-                let _killed_watchdog = self.watchdog.watch(pid);
-            }
+            let present = descendants(child.id())
+                .into_iter()
+                .filter_map(|pid| Some((pid, start_time(pid)?)));
+            let signalled = self.signalled.get_or_insert_default();
+            signalled.retain(|(pid, _)| start_time(*pid).is_some());
+            signalled.extend(present);
+            signalled.sort_unstable();
+            signalled.dedup();
         }
         self.send(signal, child);
     }
@@ -130,6 +139,13 @@ fn send(signal: Signal, pid: Pid, group: Option<Pid>) {
         let _sent = kill_process_group(group, signal)
             .and_then(|()| kill_process_group(group, Signal::CONT));
     }
+}
+
+fn start_time(pid: u32) -> Option<String> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    let (_, after_name) = stat.rsplit_once(')')?;
+    after_name.split_whitespace().nth(19).map(str::to_owned)
 }
 
 /// Only Linux lists them.
