@@ -35,9 +35,9 @@ let hasOpened = false
 /** Called before such a node opens. Next.js has its own guard. */
 function refuseLateOpen({ RINGKEEP_ARCHIVE }) {
   // A worker of `cluster` has no listener of its own.
-  const isServing = () => process._getActiveHandles?.().some((handle) => (handle.server ?? handle) instanceof require('node:net').Server)
+  const isServing = () => process._getActiveHandles?.().some((handle) => handle.listening || handle.server?.listening)
   if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && isServing()) {
-    throw invalid('this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: await fromEnv before you listen')
+    throw invalid('this ephemeral replica listens before it has opened its store, so a deployment would lose all data: await fromEnv before you listen')
   }
   hasOpened = true
 }

@@ -73,7 +73,7 @@ describe('a replica', { concurrency: true }, () => {
     const script = `const http = require('node:http')
       const server = http.createServer(serve).listen(0, '127.0.0.1', () => http.get({ host: '127.0.0.1', port: server.address().port }))`
     const replica = await start(t, script)
-    await replica.untilLogged('serves requests before it has opened its store')
+    await replica.untilLogged('listens before it has opened its store')
   })
 
   test('a_handler_that_only_closes_its_server_ends_the_process', async (t) => {

@@ -36,8 +36,8 @@ _JOB_INTERVAL = 0.01
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
 _WATCHER = "ringkeep-sigterm"
-#: Where the processes of a directory reach its node.
-_NODE_SOCKET = "/attach.sock"
+#: The name with which the socket of a data directory was bound.
+_NODE_SOCKET = "/attach.new"
 #: `PF_FORKNOEXEC` of Linux.
 _FORKED_WITHOUT_EXEC = 0x40
 _exit_at_once = os._exit

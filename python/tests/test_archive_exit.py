@@ -137,19 +137,16 @@ start()
 db.put("last", "value", timeout=60)
 db.close()
 """
-BESIDE_A_SCRIPT_WITH_ANOTHER_ARCHIVE = """
+BESIDE_A_SCRIPT_WITHOUT_THE_ARCHIVE = """
 os.environ["RINGKEEP_EPHEMERAL"] = "true"
 start()
-scripts = []
-for archive in ("none", os.environ["RINGKEEP_ARCHIVE"] + "2"):
-    command = [sys.executable, "-c", "import ringkeep; db = ringkeep.from_env('data'); print(flush=True); input()"]
-    scripts.append(subprocess.Popen(command, env=os.environ | {"RINGKEEP_ARCHIVE": archive}, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
-    scripts[-1].stdout.readline()
+command = [sys.executable, "-c", "import ringkeep; db = ringkeep.from_env('data'); print(flush=True); input()"]
+script = subprocess.Popen(command, env=os.environ | {"RINGKEEP_ARCHIVE": "none"}, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+script.stdout.readline()
 db.put("last", "value", timeout=60)
 db.close()
-for script in scripts:
-    script.communicate(b"end")
-assert not os.path.exists("archive2")
+script.communicate(b"end")
+assert os.path.exists("data/attach.archive")
 """
 AFTER_A_SCRIPT_WITHOUT_THE_VARIABLES = """
 start()
@@ -174,7 +171,7 @@ running.kill()
         IN_A_HOST_THAT_SKIPS_PYTHON,
         AFTER_A_FORK_THAT_SKIPS_PYTHON,
         BESIDE_THE_ORPHAN_OF_A_KILLED_PROCESS,
-        BESIDE_A_SCRIPT_WITH_ANOTHER_ARCHIVE,
+        BESIDE_A_SCRIPT_WITHOUT_THE_ARCHIVE,
         AFTER_A_SCRIPT_WITHOUT_THE_VARIABLES,
     ],
     ids=["in_a_child", "in_a_host", "after_a_fork_of_c", "beside_an_orphan", "beside_a_script", "after_a_script"],

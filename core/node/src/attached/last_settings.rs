@@ -64,15 +64,6 @@ pub(super) fn check_takeover(directory: &Path, settings: &Settings) -> Result<()
     Ok(())
 }
 
-/// The same for a process that has attached. It may not change the archive, either.
-pub(super) fn check_succession(directory: &Path, settings: &Settings) -> Result<()> {
-    check_takeover(directory, settings)?;
-    if directory.join(ARCHIVE).exists() {
-        check_archive(directory, settings)?;
-    }
-    Ok(())
-}
-
 /// Fails if this client of the node has an archive, and the node has none or another one.
 pub(super) fn check_archive(directory: &Path, settings: &Settings) -> Result<()> {
     let running = fs::read_to_string(directory.join(ARCHIVE)).ok();

@@ -248,7 +248,7 @@ impl AttachedCore {
             self.become_present(directory).await?;
         }
         self.begin().await?;
-        if self.node.get().is_none() && self.check_succession().is_err() {
+        if self.lacks_settings() {
             // The others must not leave the handover to this process.
             self.presence.lock().take();
             return Ok(());
@@ -298,7 +298,7 @@ impl AttachedCore {
         let last = self.outlast_others(OTHERS_END_TIME.min(timeout / 8)).await;
         let mut node = self.node.get().cloned();
         while node.is_none() && last.is_some() && !deadline.passed() {
-            self.check_succession()?;
+            last_settings::check_takeover(self.directory(), &self.settings)?;
             match (self.open)(
                 self.settings.clone(),
                 Env::system(self.env.handle().clone())?,
@@ -385,14 +385,17 @@ impl AttachedCore {
         last_settings::check_takeover(self.directory(), &self.settings).is_err()
     }
 
-    fn check_succession(&self) -> Result<()> {
-        last_settings::check_succession(self.directory(), &self.settings)
-    }
-
     /// Takes over from the process to which this one has attached.
     async fn succeed(&self) -> Result<()> {
-        self.check_succession()?;
-        self.take_over().await
+        self.take_over().await?;
+        // This process has no presence yet if it has lacked a setting that the directory has since given up.
+        if self.settings.ephemeral
+            && !self.closed()
+            && let Err(error) = self.become_present(self.directory()).await
+        {
+            tracing::warn!(%error, "this process will not hand over the data of its node");
+        }
+        Ok(())
     }
 
     /// Opens the node here, unless another process runs it.

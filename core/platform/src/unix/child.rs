@@ -111,6 +111,12 @@ impl Supervisor {
             signalled.extend(present);
             signalled.sort_unstable();
             signalled.dedup();
+            // A supervisor may soon kill this program. After other signals, the command may go on for long.
+            if signal == Signal::TERM {
+                for (pid, _) in signalled {
+                    let _killed_watchdog = self.watchdog.watch(*pid);
+                }
+            }
         }
         self.send(signal, child);
     }
