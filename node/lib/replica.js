@@ -34,12 +34,15 @@ let hasOpened = false
 
 /** Called before such a node opens. Next.js has its own guard. */
 function refuseLateOpen({ RINGKEEP_ARCHIVE }) {
-  // A worker of `cluster` has no listener of its own.
-  const isServing = () => process._getActiveHandles?.().some((handle) => handle.listening || handle.server?.listening)
-  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && isServing()) {
+  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && listens()) {
     throw invalid('this ephemeral replica listens before it has opened its store, so a deployment would lose all data: await fromEnv before you listen')
   }
   hasOpened = true
+}
+
+function listens() {
+  // A worker of `cluster` has no listener of its own.
+  return require('node:cluster').worker?.state === 'listening' || process._getActiveHandles?.().some((handle) => handle.listening)
 }
 
 function handOver() {

@@ -76,6 +76,14 @@ describe('a replica', { concurrency: true }, () => {
     await replica.untilLogged('listens before it has opened its store')
   })
 
+  test('the_first_open_of_a_cluster_worker_that_listens_is_refused', async (t) => {
+    const script = `const cluster = require('node:cluster')
+      if (cluster.isPrimary) cluster.fork()
+      else require('node:http').createServer().listen(0, '127.0.0.1', serve)`
+    const replica = await start(t, script)
+    await replica.untilLogged('listens before it has opened its store')
+  })
+
   test('a_handler_that_only_closes_its_server_ends_the_process', async (t) => {
     const script = `const server = require('node:net').createServer().listen(0, '127.0.0.1')
       process.once('SIGTERM', () => setTimeout(() => server.close(), 100)); serve()`

@@ -62,7 +62,7 @@ workers: set[object] = set()
 def prepare() -> None:
     """Called before a node opens that is ephemeral or has an archive."""
     global _is_prepared
-    if not _is_prepared and os.environ.get("RINGKEEP_ARCHIVE") == "none" and _has_clients():
+    if not _is_prepared and os.environ.get("RINGKEEP_ARCHIVE") == "none" and (_has_started_server() or _has_clients()):
         raise InvalidArgument(
             "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
             "call from_env at the start, at the top of a module or in a lifespan"
@@ -72,6 +72,16 @@ def prepare() -> None:
     handle_sigterm()
     if _is_forked():
         os._exit = _close_and_exit
+
+
+def _server() -> Any:
+    """The object that handles SIGTERM: the server of uvicorn, or a worker or the main process of gunicorn."""
+    return getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+
+
+def _has_started_server() -> bool:
+    server = _server()
+    return bool(server.started if hasattr(server, "server_state") else getattr(server, "booted", False))
 
 
 def _has_clients() -> bool:
@@ -118,9 +128,8 @@ def handle_sigterm() -> None:
     # The main thread may still start a server.
     if sys.modules.keys() & {"uvicorn", "gunicorn", "celery"} or threading.current_thread() is not threading.main_thread():
         _start_watching()
-    handler = signal.getsignal(signal.SIGTERM)
-    if handler != signal.SIG_DFL:
-        _let_uvicorn_exit(handler)
+    if signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        _let_uvicorn_exit()
     else:
         _install_handler()
     if signal.getsignal(signal.SIGINT) == signal.SIG_DFL:
@@ -147,10 +156,10 @@ def _install_handler() -> None:
         _ringkeep.watch_sigterm()
 
 
-def _let_uvicorn_exit(handler: object) -> None:
+def _let_uvicorn_exit() -> None:
     """uvicorn ends by raising the signals that it has caught, which skips `atexit`. This makes it forget them."""
-    server = getattr(handler, "__self__", None)
-    if server is not None and hasattr(server, "_captured_signals"):
+    server = _server()
+    if hasattr(server, "_captured_signals"):
         server._captured_signals = collections.deque(maxlen=0)
 
 
@@ -174,7 +183,7 @@ def _watch_server(listeners: set[str]) -> None:
     _signals.leave_to_application()
     while not _is_stopping() or _is_replaced(listeners):
         if not _has_handler:
-            _let_uvicorn_exit(signal.getsignal(signal.SIGTERM))
+            _let_uvicorn_exit()
         time.sleep(_WATCH_INTERVAL)
     _ringkeep.begin_termination()
 
@@ -182,7 +191,7 @@ def _watch_server(listeners: set[str]) -> None:
 def _is_stopping() -> bool:
     if getattr(sys.modules.get("celery.worker.state"), "should_stop", None) is not None:
         return True
-    server: Any = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    server = _server()
     # With `--preload`, this is the main process of gunicorn. With `--reuse-port`, it never has listeners.
     if getattr(server, "WORKERS", None):
         return _is_running(server.stop.__code__) if server.cfg.reuse_port else not server.LISTENERS

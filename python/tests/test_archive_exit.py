@@ -185,8 +185,15 @@ def test_a_normal_end_archives_the_store(tmp_path: Path, main: str) -> None:
 
 
 @pytest.mark.parametrize("other", [None, "other"])
-def test_a_close_fails_if_the_process_of_the_node_lacks_the_archive(tmp_path: Path, other: str | None) -> None:
-    with ringkeep.open(tmp_path / "data", partitions=4, archive=other and (tmp_path / other).as_uri()):
+def test_a_process_reports_that_the_process_of_its_node_lacks_its_archive(tmp_path: Path, other: str | None) -> None:
+    data, reason = tmp_path / "data", "the archive lacks the writes of this process"
+    script = ringkeep.open(data, partitions=4, archive=other and (tmp_path / other).as_uri())
+    with script, ringkeep.open(data, attach=True, archive=(tmp_path / "archive").as_uri()) as db:
+        db.put("key", "value", timeout=TIMEOUT)
+        status = db.cluster.status()
+        assert (status.health, status.archive_lag) == ("degraded", None) and reason in status.notes[0]
+        with pytest.raises(ringkeep.Timeout, match=reason):
+            db.cluster.wait_archived(timeout=0.5)
         ended = run(tmp_path, "ringkeep.from_env('data').close()", close_ms=60_000)
     assert ended.returncode == 1 and "the archive lacks the writes of this process" in ended.stderr, ended.stderr
 

@@ -163,11 +163,14 @@ def wsgi(environ, start_response):
 """
 
 
-@pytest.mark.parametrize(
+each_server = pytest.mark.parametrize(
     "server",
     ["uvicorn app:asgi --lifespan=off --port={}", "gunicorn app:wsgi -t0 --graceful-timeout=600 --no-control-socket -b127.0.0.1:{}"],
     ids=["uvicorn", "gunicorn"],
 )
+
+
+@each_server
 def test_a_server_that_waits_for_a_stream_hands_over_meanwhile(platform: Platform, server: str) -> None:
     (platform.directory / "app.py").write_text(OPEN + STREAMS)
     port = free_port()
@@ -204,6 +207,33 @@ client.connect(server.getsockname())
     assert platform.start("-c", listen + accept + OPEN).wait(TIMEOUT) == 1
     assert "serves requests before it has opened its store" in platform.log()
     assert platform.start("-c", listen + OPEN + accept + OPEN).wait(TIMEOUT) == 0, platform.log()
+
+
+OPENS_AT_A_SIGNAL = """
+import ringkeep, signal, threading
+signal.signal(signal.SIGURG, lambda *_: threading.Timer(1, ringkeep.from_env, ["data"]).start())
+
+async def asgi(scope, receive, send):
+    await send({"type": "http.response.start", "status": 200})
+    await send({"type": "http.response.body"})
+
+def wsgi(environ, start_response):
+    start_response("200 OK", [])
+    return []
+"""
+
+
+@each_server
+def test_an_idle_server_without_an_archive_refuses_a_first_open(platform: Platform, server: str) -> None:
+    (platform.directory / "app.py").write_text(OPENS_AT_A_SIGNAL)
+    port = free_port()
+    process = platform.start("-m", *server.format(port).split())
+    platform.until_logged(f"http://127.0.0.1:{port}")
+    with socket.create_connection(("127.0.0.1", port)) as probe:
+        probe.sendall(b"GET / HTTP/1.0\r\n\r\n")
+        assert b"200" in probe.makefile("rb").read()
+    os.killpg(process.pid, signal.SIGURG)
+    platform.until_logged("serves requests before it has opened its store")
 
 
 def test_a_script_without_the_seeds_does_not_run_a_member(platform: Platform) -> None:

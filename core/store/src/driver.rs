@@ -45,6 +45,10 @@ pub trait Succession: Send + Sync + Debug + 'static {
     fn final_error(&self, error: Error) -> Error {
         error
     }
+    /// Fails while the node that runs the operations does not write to the archive of this handle.
+    fn check_archive(&self) -> Result<()> {
+        Ok(())
+    }
     /// Waits until any of the backends is ready.
     fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>>;
     /// See [`Control::close`].
@@ -175,6 +179,14 @@ impl Driver {
         match &self.target {
             Target::Fixed(backend) => wait(Arc::clone(backend).control()),
             Target::Changing(succession) => Arc::clone(succession).await_ready(wait),
+        }
+    }
+
+    /// See [`Succession::check_archive`].
+    pub(crate) fn check_archive(&self) -> Result<()> {
+        match &self.target {
+            Target::Fixed(_) => Ok(()),
+            Target::Changing(succession) => succession.check_archive(),
         }
     }
 

@@ -319,7 +319,7 @@ impl AttachedCore {
                     end that process, and start the application again";
                 return Err(Error::new(ErrorKind::Locked, text));
             }
-            return last_settings::check_archive(self.directory(), &self.settings);
+            return self.check_archive();
         };
         let env = node.env().clone();
         // This future ends when another process attaches. The node then gives up leaving.
@@ -343,9 +343,7 @@ impl AttachedCore {
                 Ok(()) => return Ok(()),
                 Err(error) if !is_elsewhere(&error) && !self.lacks_settings() => return Err(error),
                 Err(_) if self.client_answers().await => {
-                    if let Err(error) =
-                        last_settings::check_archive(self.directory(), &self.settings)
-                    {
+                    if let Err(error) = self.check_archive() {
                         crate::notice::warn(error.message());
                     }
                     self.env.spawn(Arc::clone(self).stand_by());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{AttachedCore, PAUSE, PROBE_TIMEOUT};
+use super::{AttachedCore, PAUSE, PROBE_TIMEOUT, last_settings};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_store::{Backend, ReadyWait, Succession, driver_of};
@@ -60,6 +60,13 @@ impl Succession for AttachedCore {
         Error::new(ErrorKind::QuorumUnavailable, text)
             .maybe_applied_if(error.maybe_applied())
             .with_request(error.request().map(str::to_owned))
+    }
+
+    fn check_archive(&self) -> Result<()> {
+        match self.node.get() {
+            Some(_) => Ok(()),
+            None => last_settings::check_archive(self.directory(), &self.settings),
+        }
     }
 
     fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>> {

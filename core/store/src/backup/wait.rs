@@ -67,14 +67,7 @@ async fn wait_archived(store: &Store, since_ms: u64, obstacle: &mut Option<Error
         .begin_wait(since_ms, timeline(), store.env())?;
     loop {
         let age_ms = store.0.unarchived.age_ms(&wait, store.env());
-        let waited = match store
-            .start_task(AdminOperation::WaitArchived { age_ms })
-            .await
-        {
-            Ok(task) => task.wait(None).await,
-            Err(error) => Err(error),
-        };
-        match waited {
+        match ask_member(store, age_ms).await {
             Err(error) if error.kind() == ErrorKind::ConditionFailed => {
                 return Err(store.0.unarchived.report_loss());
             }
@@ -89,4 +82,17 @@ async fn wait_archived(store: &Store, since_ms: u64, obstacle: &mut Option<Error
     store.refresh().await?;
     let timeline = timeline().ok_or_else(no_cluster)?;
     store.0.unarchived.end_wait(&wait, timeline)
+}
+
+/// Waits for one member. Its answer counts only if it writes to the archive of this store.
+async fn ask_member(store: &Store, age_ms: u64) -> Result<()> {
+    // A process with the right archive may still take the node over.
+    let check_archive = || {
+        let checked = store.0.driver.check_archive();
+        checked.map_err(|error| Error::new(ErrorKind::QuorumUnavailable, error.message()))
+    };
+    check_archive()?;
+    let operation = AdminOperation::WaitArchived { age_ms };
+    store.start_task(operation).await?.wait(None).await?;
+    check_archive()
 }
