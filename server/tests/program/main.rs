@@ -21,6 +21,7 @@ mod misplaced;
 mod page;
 mod recovery;
 mod redis;
+mod service;
 mod serving;
 mod terminal;
 mod tmux;

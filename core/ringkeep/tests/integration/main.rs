@@ -22,6 +22,7 @@ mod generations;
 mod gossip;
 mod handoff;
 mod hostile_gossip;
+mod hostile_requests;
 mod inquiry;
 mod local;
 mod lost;
@@ -39,6 +40,7 @@ mod strong;
 mod tasks;
 mod timeouts;
 mod tls;
+mod tokens;
 mod traces;
 mod waiting;
 

@@ -39,5 +39,6 @@ mod settled;
 mod size;
 mod strong;
 mod strong_planted;
+mod unsaved;
 mod versions;
 mod waivers;
