@@ -16,6 +16,11 @@ const JOB_INTERVAL = 10
 const RETURN_TIME = 2000
 /** A process that still runs this long after a signal may not mean to end. */
 const SURVIVAL_TIME = 5000
+/** The time between two looks at the servers, until the first store is open. */
+const OPEN_INTERVAL = 20
+const LATE_OPEN = 'this ephemeral replica listens before it has opened its store, so a deployment would lose all data: await fromEnv before you listen'
+/** The state of a listener in the tables of Linux. */
+const LISTENING = '0A'
 /** The open nodes that are ephemeral or have an archive. */
 const replicas = new Set()
 let isPrepared = false
@@ -30,19 +35,40 @@ function prepare() {
   for (const signal of SIGNALS) process.prependListener(signal, terminate)
 }
 
-let hasOpened = false
-
 /** Called before such a node opens. Next.js has its own guard. */
 function refuseLateOpen({ RINGKEEP_ARCHIVE }) {
-  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer() && listens()) {
-    throw invalid('this ephemeral replica listens before it has opened its store, so a deployment would lose all data: await fromEnv before you listen')
-  }
-  hasOpened = true
+  const isExposed = () => RINGKEEP_ARCHIVE === 'none' && !native.hasHadNode() && !isAnyServer()
+  if (!isExposed()) return
+  if (listens() || (process.versions.bun && listensOnLinux())) throw invalid(LATE_OPEN)
+  // The application may not wait for the open. An error could then go unnoticed, and the server would pass its probes.
+  const timer = setInterval(() => {
+    if (isExposed() && !listens()) return
+    clearInterval(timer)
+    if (!isExposed()) return
+    console.error(`ringkeep: ${LATE_OPEN}`)
+    process.kill(process.pid, 'SIGTERM')
+  }, OPEN_INTERVAL).unref()
 }
 
 function listens() {
   // A worker of `cluster` has no listener of its own.
   return require('node:cluster').worker?.state === 'listening' || process._getActiveHandles?.().some((handle) => handle.listening)
+}
+
+/** For Bun, which lists no handles. This also sees the ports of a node. */
+function listensOnLinux() {
+  // With `require`, bundlers would trace these paths.
+  const fs = process.getBuiltinModule?.('node:fs')
+  const read = (method, path) => {
+    try {
+      return fs[method](`/proc/self/${path}`, 'utf8')
+    } catch {
+      return ''
+    }
+  }
+  const own = new Set(Array.from(read('readdirSync', 'fd'), (number) => read('readlinkSync', `fd/${number}`)))
+  const rows = ['net/tcp', 'net/tcp6'].flatMap((table) => read('readFileSync', table).split('\n'))
+  return rows.map((row) => row.trim().split(/ +/)).some((row) => row[3] === LISTENING && own.has(`socket:[${row[9]}]`))
 }
 
 function handOver() {

@@ -84,6 +84,13 @@ describe('a replica', { concurrency: true }, () => {
     await replica.untilLogged('listens before it has opened its store')
   })
 
+  test('a_server_stops_if_it_does_not_wait_for_its_first_open', async (t) => {
+    const script = `serve().catch(() => {}); require('node:http').createServer().listen(0, '127.0.0.1')`
+    const replica = await start(t, script, { RINGKEEP_SEEDS: '127.0.0.1:1' })
+    await replica.untilLogged('listens before it has opened its store')
+    assert.deepEqual(await replica.ended, [143, null])
+  })
+
   test('a_handler_that_only_closes_its_server_ends_the_process', async (t) => {
     const script = `const server = require('node:net').createServer().listen(0, '127.0.0.1')
       process.once('SIGTERM', () => setTimeout(() => server.close(), 100)); serve()`

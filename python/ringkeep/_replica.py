@@ -35,7 +35,13 @@ _RETURN_TIME = 2.0
 _JOB_INTERVAL = 0.01
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
+#: The same until the first store is open.
+_OPEN_INTERVAL = 0.02
 _WATCHER = "ringkeep-sigterm"
+_LATE_OPEN = (
+    "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
+    "wait for from_env at the start, at the top of a module or in a lifespan"
+)
 #: The name with which the socket of a data directory was bound.
 _NODE_SOCKET = "/attach.new"
 #: `PF_FORKNOEXEC` of Linux.
@@ -62,16 +68,30 @@ workers: set[object] = set()
 def prepare() -> None:
     """Called before a node opens that is ephemeral or has an archive."""
     global _is_prepared
-    if not _is_prepared and os.environ.get("RINGKEEP_ARCHIVE") == "none" and (_has_started_server() or _has_clients()):
-        raise InvalidArgument(
-            "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
-            "call from_env at the start, at the top of a module or in a lifespan"
-        )
+    if os.environ.get("RINGKEEP_ARCHIVE") == "none" and not _ringkeep.has_had_node():
+        _refuse_late_open()
     _is_prepared = True
     _log.log_deployment()
     handle_sigterm()
     if _is_forked():
         os._exit = _close_and_exit
+
+
+def _refuse_late_open() -> None:
+    if _has_started_server() or _has_clients():
+        raise InvalidArgument(_LATE_OPEN)
+    if sys.modules.keys() & {"uvicorn", "gunicorn"}:
+        threading.Thread(target=_stop_early_server, name="ringkeep-open", daemon=True).start()
+
+
+def _stop_early_server() -> None:
+    """Stops a server that does not wait for its open. An error could go unnoticed, and the server would pass its probes."""
+    _signals.leave_to_application()
+    while not (_has_started_server() or _ringkeep.has_had_node()):
+        time.sleep(_OPEN_INTERVAL)
+    if not _ringkeep.has_had_node():
+        print(f"ringkeep: {_LATE_OPEN}", file=sys.stderr, flush=True)
+        os.kill(os.getpid(), signal.SIGTERM)
 
 
 def _server() -> Any:

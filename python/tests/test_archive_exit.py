@@ -184,18 +184,52 @@ def test_a_normal_end_archives_the_store(tmp_path: Path, main: str) -> None:
         assert db.get("last") == b"value"
 
 
-@pytest.mark.parametrize("other", [None, "other"])
-def test_a_process_reports_that_the_process_of_its_node_lacks_its_archive(tmp_path: Path, other: str | None) -> None:
-    data, reason = tmp_path / "data", "the archive lacks the writes of this process"
-    script = ringkeep.open(data, partitions=4, archive=other and (tmp_path / other).as_uri())
-    with script, ringkeep.open(data, attach=True, archive=(tmp_path / "archive").as_uri()) as db:
-        db.put("key", "value", timeout=TIMEOUT)
-        status = db.cluster.status()
-        assert (status.health, status.archive_lag) == ("degraded", None) and reason in status.notes[0]
+def assert_reports(db: ringkeep.Node, name: str) -> None:
+    db.put("key", "value", timeout=TIMEOUT)
+    status = db.cluster.status()
+    assert status.health == "degraded" and f"another setting {name} or none" in status.notes[0], status
+
+
+@pytest.mark.parametrize(
+    ("name", "other"),
+    [("archive", None), ("archive", "other"), ("archive_secret", None), ("archive_secret", "b" * 32), ("archive_caches", False)],
+)
+def test_a_process_reports_that_the_process_of_its_node_lacks_its_archive(tmp_path: Path, name: str, other: object) -> None:
+    reason = "the archive lacks the writes of this process"
+    own = {"archive": (tmp_path / "archive").as_uri(), "archive_secret": "a" * 32, "archive_caches": True}
+    of_script = own | {name: (tmp_path / "other").as_uri() if other == "other" else other}
+    with ringkeep.open(tmp_path / "data", partitions=4, config={key: value for key, value in of_script.items() if value}):
+        db = ringkeep.open(tmp_path / "data", attach=True, config=own)
+        assert_reports(db, name)
+        assert db.cluster.status().archive_lag is None
         with pytest.raises(ringkeep.Timeout, match=reason):
             db.cluster.wait_archived(timeout=0.5)
-        ended = run(tmp_path, "ringkeep.from_env('data').close()", close_ms=60_000)
-    assert ended.returncode == 1 and "the archive lacks the writes of this process" in ended.stderr, ended.stderr
+        with pytest.raises(ringkeep.InvalidArgument, match=reason):
+            db.close()
+
+
+def test_a_process_may_attach_during_the_rotation_of_the_secret(tmp_path: Path) -> None:
+    old, new, archive = "a" * 32, "b" * 32, (tmp_path / "archive").as_uri()
+    with ringkeep.open(tmp_path / "data", partitions=4, archive=archive, config={"archive_secret": old}):
+        with ringkeep.open(tmp_path / "data", attach=True, archive=archive, config={"archive_secret": f"{new},{old}"}) as db:
+            db.cluster.wait_archived(TIMEOUT)
+
+
+def test_a_process_reports_that_the_process_of_its_node_does_not_sync(tmp_path: Path) -> None:
+    with ringkeep.open(tmp_path, partitions=4), ringkeep.open(tmp_path, attach=True, durability="sync") as db:
+        assert_reports(db, "durability")
+
+
+def test_the_program_does_not_confirm_another_archive_than_that_of_its_variables(tmp_path: Path) -> None:
+    def wait(archive: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "ringkeep", "archive", "wait", "--path", tmp_path / "data"]
+        return subprocess.run(command, env=os.environ | {"RINGKEEP_ARCHIVE": archive}, capture_output=True, text=True)
+
+    archive = (tmp_path / "archive").as_uri()
+    with ringkeep.open(tmp_path / "data", partitions=4, archive=archive):
+        assert wait(archive).returncode == 0
+        other = wait(archive + "2")
+    assert other.returncode != 0 and "another setting archive" in other.stderr, other.stderr
 
 
 def test_threads_open_their_stores_at_once(tmp_path: Path) -> None:

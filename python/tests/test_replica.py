@@ -236,6 +236,23 @@ def test_an_idle_server_without_an_archive_refuses_a_first_open(platform: Platfo
     platform.until_logged("serves requests before it has opened its store")
 
 
+@each_server
+def test_a_server_without_an_archive_stops_if_it_does_not_wait_for_its_open(platform: Platform, server: str) -> None:
+    opens = "import ringkeep, threading\nthreading.Thread(target=ringkeep.from_env, args=['data'], daemon=True).start()\n"
+    # Once its directory exists, the open has begun. It never ends, because the seed does not answer.
+    begun = "import os, time\nwhile not os.path.exists('data'): time.sleep(0.01)\n"
+    (platform.directory / "app.py").write_text(opens + begun + STREAMS)
+    platform.start("-m", *server.format(free_port()).split(), seeds=f"127.0.0.1:{free_port()}")
+    platform.until_logged("ringkeep: this ephemeral replica serves requests before it has opened its store")
+    platform.until_logged("Finished server process" if "uvicorn" in server else "Worker exiting")
+
+
+def test_a_replica_does_not_attach_to_a_script_without_its_seeds(platform: Platform) -> None:
+    with ringkeep.open(platform.directory / "data", attach=True):
+        assert platform.start("-c", OPEN, timeout_ms="3000").wait(TIMEOUT) == 1
+    assert "this process would be apart from its cluster" in platform.log()
+
+
 def test_a_script_without_the_seeds_does_not_run_a_member(platform: Platform) -> None:
     process = platform.start("-c", OPEN + SERVE + "serve()")
     platform.until_logged("serving")

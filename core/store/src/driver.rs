@@ -49,6 +49,8 @@ pub trait Succession: Send + Sync + Debug + 'static {
     fn check_archive(&self) -> Result<()> {
         Ok(())
     }
+    /// Adds to the status of that node what only this handle knows.
+    fn amend(&self, _status: &mut Status) {}
     /// Waits until any of the backends is ready.
     fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>>;
     /// See [`Control::close`].
@@ -187,6 +189,13 @@ impl Driver {
         match &self.target {
             Target::Fixed(_) => Ok(()),
             Target::Changing(succession) => succession.check_archive(),
+        }
+    }
+
+    /// See [`Succession::amend`].
+    pub(crate) fn amend(&self, status: &mut Status) {
+        if let Target::Changing(succession) = &self.target {
+            succession.amend(status);
         }
     }
 

@@ -224,9 +224,7 @@ impl Store {
                 .await
                 .and_then(|result| result)
                 .map_err(|error| error.during("status"))?;
-            if let Err(error) = store.driver.check_archive() {
-                report_other_archive(&mut status, &error);
-            }
+            store.driver.amend(&mut status);
             Ok(status)
         })
     }
@@ -294,16 +292,6 @@ impl Store {
             closing.await.map_err(|error| error.during("close"))
         })
     }
-}
-
-/// The node cannot know that this store has another archive, so its lags say nothing about that one.
-fn report_other_archive(status: &mut Status, error: &Error) {
-    if status.available {
-        "degraded".clone_into(&mut status.health);
-    }
-    status.archive_lag_ms = None;
-    status.archive_eventual_lag_ms = None;
-    status.notes.insert(0, error.message().to_owned());
 }
 
 /// Returns the driver.

@@ -139,7 +139,7 @@ pub const ROUTES: &[Route] = &[
     get("/api/v1/queues", Right::Watch, Endpoint::Queues),
     get("/api/v1/changes", Right::Read, Endpoint::Changes),
     get("/api/v1/events", Right::Watch, Endpoint::Events),
-    get("/api/v1/explain", Right::Watch, Endpoint::Explain),
+    get("/api/v1/explain", Right::Read, Endpoint::Explain),
     get("/api/v1/siblings", Right::Watch, Endpoint::Siblings),
     get("/api/v1/memory", Right::Watch, Endpoint::Memory),
     get("/api/v1/keys", Right::Read, Endpoint::Keys),

@@ -11,6 +11,7 @@ use ringkeep_base::sync::Mutex;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Handle};
 
+use super::directory;
 use super::options::ClientOptions;
 use super::outcome::Outcome;
 use super::output::{Output, Progress, complain, printable};
@@ -96,6 +97,9 @@ pub(super) fn run(Archive { command, client }: &Archive) -> Outcome {
             ArchiveCommand::Wait => {
                 let store = connect(client).await?;
                 store.wait_archived(client.timeout).await?;
+                if let Some(path) = &client.path {
+                    directory::check_archive(path)?;
+                }
                 tasks::done(
                     out,
                     "wait_archived",

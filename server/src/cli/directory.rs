@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringkeep::{Client, Env, Error, ErrorKind, Settings};
+use ringkeep::{Client, Env, Error, ErrorKind, Settings, StoreSettings, Variables};
 use ringkeep_base::latch::Latch;
-use ringkeep_node::attached::{Visitor, socket_in};
+use ringkeep_node::attached::{LastSettings, Visitor, socket_in};
 use ringkeep_store::driver_of;
 use ringkeep_surface::log::{self, LogLevel};
 use tokio::runtime::Builder;
@@ -82,4 +82,14 @@ pub(super) async fn connect(
         }
     }
     Ok(client)
+}
+
+/// Fails if the variables of this process name another archive than the node of the directory writes.
+pub(super) fn check_archive(directory: &Path) -> Result<(), Error> {
+    match StoreSettings::new(Some(directory), &Variables::new(std::env::vars_os())) {
+        Ok(StoreSettings::Node(settings)) => {
+            LastSettings::new(directory, &settings).check_archive()
+        }
+        _ => Ok(()),
+    }
 }

@@ -2,12 +2,13 @@
 //! data directory runs the node. The others are its clients, over a socket in the directory. If the node's
 //! process ends, another one takes over.
 
-pub(crate) mod last_settings;
+mod last_settings;
 mod presence;
 mod socket;
 mod succession;
 mod visit;
 
+pub use last_settings::LastSettings;
 pub(crate) use presence::Presence;
 pub use visit::Visitor;
 pub(crate) use visit::{dismiss_visitor, engine_after_visitors};
@@ -172,6 +173,7 @@ impl Deref for Attached {
 struct AttachedCore {
     env: Env,
     settings: Settings,
+    last_settings: LastSettings,
     socket: String,
     open: OpenNode,
     client: Client,
@@ -200,6 +202,10 @@ fn is_elsewhere(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Locked | ErrorKind::Forked) || error.is_taken()
 }
 
+fn directory_of(socket: &str) -> &Path {
+    Path::new(socket).parent().unwrap_or(Path::new(""))
+}
+
 impl AttachedCore {
     fn new(settings: Settings, env: Env, open: OpenNode) -> Result<Arc<Self>> {
         let settings = Settings {
@@ -209,6 +215,7 @@ impl AttachedCore {
         // Validated with `attach` for its rules. The node itself is opened without it.
         settings.validate()?;
         let socket = socket_in(settings.path.as_deref().unwrap_or(Path::new("")))?;
+        let last_settings = LastSettings::new(directory_of(&socket), &settings);
         let settings = Settings {
             attach: false,
             ..settings
@@ -221,6 +228,7 @@ impl AttachedCore {
         Ok(Arc::new(Self {
             env,
             settings,
+            last_settings,
             socket,
             open,
             client,
@@ -234,7 +242,7 @@ impl AttachedCore {
     }
 
     fn directory(&self) -> &Path {
-        Path::new(&self.socket).parent().unwrap_or(Path::new(""))
+        directory_of(&self.socket)
     }
 
     /// Like `begin`. If the node is ephemeral, this process also counts as one of those that keep it in the cluster.
@@ -298,7 +306,7 @@ impl AttachedCore {
         let last = self.outlast_others(OTHERS_END_TIME.min(timeout / 8)).await;
         let mut node = self.node.get().cloned();
         while node.is_none() && last.is_some() && !deadline.passed() {
-            last_settings::check_takeover(self.directory(), &self.settings)?;
+            self.last_settings.check_takeover()?;
             match (self.open)(
                 self.settings.clone(),
                 Env::system(self.env.handle().clone())?,
@@ -342,13 +350,16 @@ impl AttachedCore {
             match self.take_over().await {
                 Ok(()) => return Ok(()),
                 Err(error) if !is_elsewhere(&error) && !self.lacks_settings() => return Err(error),
-                Err(_) if self.client_answers().await => {
-                    if let Err(error) = self.check_archive() {
-                        crate::notice::warn(error.message());
+                Err(_) if self.client_answers().await => match self.last_settings.check_seeds() {
+                    Ok(()) => {
+                        self.warn_of_other_settings();
+                        self.env.spawn(Arc::clone(self).stand_by());
+                        return Ok(());
                     }
-                    self.env.spawn(Arc::clone(self).stand_by());
-                    return Ok(());
-                }
+                    Err(error) if deadline.passed() => return Err(error),
+                    // That process may be about to end, as in a reload.
+                    Err(_) => self.env.sleep(FAILURE_PAUSE).await,
+                },
                 Err(error)
                     if deadline.passed()
                         && (error.is_taken() || error.kind() != ErrorKind::Locked) =>
@@ -378,9 +389,22 @@ impl AttachedCore {
         }
     }
 
+    /// What this process lacks because another one runs the node.
+    fn other_settings(&self) -> impl Iterator<Item = Error> {
+        let checks = [LastSettings::check_archive, LastSettings::check_durability];
+        let checks = checks.into_iter().filter(|_| self.node.get().is_none());
+        checks.filter_map(|check| check(&self.last_settings).err())
+    }
+
+    fn warn_of_other_settings(&self) {
+        for error in self.other_settings() {
+            crate::notice::warn(error.message());
+        }
+    }
+
     /// Whether this process can only be a client of the node.
     fn lacks_settings(&self) -> bool {
-        last_settings::check_takeover(self.directory(), &self.settings).is_err()
+        self.last_settings.check_takeover().is_err()
     }
 
     /// Takes over from the process to which this one has attached.
@@ -407,7 +431,7 @@ impl AttachedCore {
                 "process 1 of this container is ending",
             ));
         }
-        last_settings::check_takeover(self.directory(), &self.settings)?;
+        self.last_settings.check_takeover()?;
         let env = Env::system(self.env.handle().clone())?;
         let node = (self.open)(self.settings.clone(), env).await?;
         // The presence of this process counts instead.
@@ -475,6 +499,7 @@ impl AttachedCore {
                     return;
                 };
                 if self.client_answers().await {
+                    self.warn_of_other_settings();
                     break;
                 }
                 match error.kind() {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{AttachedCore, PAUSE, PROBE_TIMEOUT, last_settings};
+use super::{AttachedCore, PAUSE, PROBE_TIMEOUT};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_store::{Backend, ReadyWait, Succession, driver_of};
+use ringkeep_wire::control::Status;
 
 impl Succession for AttachedCore {
     fn backend(&self) -> Arc<dyn Backend> {
@@ -65,7 +66,20 @@ impl Succession for AttachedCore {
     fn check_archive(&self) -> Result<()> {
         match self.node.get() {
             Some(_) => Ok(()),
-            None => last_settings::check_archive(self.directory(), &self.settings),
+            None => self.last_settings.check_archive(),
+        }
+    }
+
+    fn amend(&self, status: &mut Status) {
+        if self.check_archive().is_err() {
+            status.archive_lag_ms = None;
+            status.archive_eventual_lag_ms = None;
+        }
+        for error in self.other_settings() {
+            status.notes.insert(0, error.message().to_owned());
+            if status.available {
+                "degraded".clone_into(&mut status.health);
+            }
         }
     }
 

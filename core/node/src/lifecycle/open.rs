@@ -12,7 +12,7 @@ use super::identity::Identity;
 use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::archive::ArchiveStatus;
-use crate::attached::{Presence, dismiss_visitor, engine_after_visitors, last_settings, socket_in};
+use crate::attached::{LastSettings, Presence, dismiss_visitor, engine_after_visitors, socket_in};
 use crate::ephemeral::{Arrival, Departures};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::life::{self, Incarnation, Incarnations, marks};
@@ -52,7 +52,7 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     hide_from_tools(&directory);
     let node = open_on(engine, settings, env).await?;
     let settings = &node.incarnations.host.settings;
-    last_settings::write(&directory, settings);
+    LastSettings::new(&directory, settings).write();
     if settings.ephemeral {
         // Otherwise a process that attaches would take itself for the last one.
         *node.incarnations.presence.lock() = Presence::enter(&directory).unwrap_or_default();
