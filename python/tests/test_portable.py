@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -78,6 +79,9 @@ def test_an_attached_process_takes_over_from_a_killed_one(start: Start, tmp_path
     with ringkeep.open(tmp_path, attach=True, timeout_ms=PATIENT_MS) as db:
         assert db["a"] == b"1"
         db["large"] = bytes(500_000)
+        if IS_WINE:
+            # Its server can keep the socket of a process that is killed just after a reply.
+            time.sleep(1)
         first.kill()
         first.wait(TIMEOUT)
         assert db["large"] == bytes(500_000)
@@ -157,7 +161,6 @@ def test_the_command_ends_if_the_holder_of_its_lock_is_killed(node: ringkeep.Nod
     holder.communicate(timeout=TIMEOUT)
 
 
-@pytest.mark.skipif(IS_WINE, reason="Wine cannot send Ctrl-Break without a terminal; tests/windows/ring.py sends Ctrl-C")
 def test_the_program_stops_in_order_on_request(start: Start, tmp_path: Path) -> None:
     serve = ["serve", "--create", "--listen", "127.0.0.1:0", "--path", str(tmp_path), "--json"]
     # Only the processes of a console can send it Ctrl-Break, so this one gets its own.
