@@ -92,8 +92,8 @@ describe('a replica', { concurrency: true }, () => {
   })
 
   test('a_handler_that_only_closes_its_server_ends_the_process', async (t) => {
-    const script = `const server = require('node:net').createServer().listen(0, '127.0.0.1')
-      process.once('SIGTERM', () => setTimeout(() => server.close(), 100)); serve()`
+    const script = `const server = require('node:net').createServer()
+      process.once('SIGTERM', () => setTimeout(() => server.close(), 100)); serve().then(() => server.listen(0, '127.0.0.1'))`
     const replica = await start(t, script)
     await replica.untilLogged('serving')
     await replica.assertHandsOver('SIGTERM', 0)

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import ringkeep
 from conftest import TIMEOUT
+from ringkeep import errors
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs SIGTERM and fork")
 
@@ -202,9 +203,9 @@ def test_a_process_reports_that_the_process_of_its_node_lacks_its_archive(tmp_pa
         db = ringkeep.open(tmp_path / "data", attach=True, config=own)
         assert_reports(db, name)
         assert db.cluster.status().archive_lag is None
-        with pytest.raises(ringkeep.Timeout, match=reason):
+        with pytest.raises(errors.Timeout, match=reason):
             db.cluster.wait_archived(timeout=0.5)
-        with pytest.raises(ringkeep.InvalidArgument, match=reason):
+        with pytest.raises(errors.InvalidArgument, match=reason):
             db.close()
 
 
