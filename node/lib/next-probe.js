@@ -95,7 +95,7 @@ function guardOutput(code) {
 function guardServers() {
   if (!process.listeners('exit').includes(guardOutput)) process.on('exit', guardOutput)
   const isProduction = process.env.NODE_ENV === 'production' && !isBuild(process.env)
-  if (isProduction ? isNode() : isEphemeralReplica()) failProbes(STATE, 'waiting', REMEDY)
+  if (isProduction ? isNode() : isEphemeralReplica()) failProbesUntilOpen(REMEDY)
 }
 
 /** Keeps a release without `withRingkeep` from replacing the old replicas, if its build loads this package. */
@@ -117,6 +117,8 @@ function requireGuard() {
   }
 }
 
+const failProbesUntilOpen = (remedy) => failProbes(STATE, 'waiting', remedy)
+
 /** Opens the store, and then lets the probes pass. */
 async function openBeforeProbe(open) {
   if (isEphemeralReplica() && isAnyServer()) requireGuard()
@@ -127,4 +129,4 @@ async function openBeforeProbe(open) {
 
 if (process.env.NEXT_PHASE === 'phase-production-build') guardOutputWithoutPlugin()
 
-module.exports = { guardServers, openBeforeProbe }
+module.exports = { failProbesUntilOpen, guardServers, openBeforeProbe }

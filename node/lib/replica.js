@@ -7,6 +7,7 @@ const { setTimeout: sleep } = require('node:timers/promises')
 const { isMainThread } = require('node:worker_threads')
 const { invalid } = require('./errors.js')
 const { delayExit, isAnyServer } = require('./next.js')
+const { failProbesUntilOpen } = require('./next-probe.js')
 const { native } = require('./operations.js')
 
 // pm2 and Fly.io stop a process with SIGINT.
@@ -16,9 +17,6 @@ const JOB_INTERVAL = 10
 const RETURN_TIME = 2000
 /** A process that still runs this long after a signal may not mean to end. */
 const SURVIVAL_TIME = 5000
-/** The time between two looks at the servers, until the first store is open. */
-const OPEN_INTERVAL = 20
-const LATE_OPEN = 'this ephemeral replica listens before it has opened its store, so a deployment would lose all data: await fromEnv before you listen'
 /** The state of a listener in the tables of Linux. */
 const LISTENING = '0A'
 /** The open nodes that are ephemeral or have an archive. */
@@ -35,19 +33,17 @@ function prepare() {
   for (const signal of SIGNALS) process.prependListener(signal, terminate)
 }
 
-/** Called before such a node opens. Next.js has its own guard. */
-function refuseLateOpen({ RINGKEEP_ARCHIVE }) {
-  const isExposed = () => RINGKEEP_ARCHIVE === 'none' && !native.hasHadNode() && !isAnyServer()
-  if (!isExposed()) return
-  if (listens() || (process.versions.bun && listensOnLinux())) throw invalid(LATE_OPEN)
-  // The application may not wait for the open. An error could then go unnoticed, and the server would pass its probes.
-  const timer = setInterval(() => {
-    if (isExposed() && !listens()) return
-    clearInterval(timer)
-    if (!isExposed()) return
-    console.error(`ringkeep: ${LATE_OPEN}`)
-    process.kill(process.pid, 'SIGTERM')
-  }, OPEN_INTERVAL).unref()
+let hasOpened = false
+
+/** Called before such a node opens. Refuses a late open, and covers one that nobody awaits. Next.js has its own guard. */
+function guardProbes({ RINGKEEP_ARCHIVE }) {
+  if (!hasOpened && RINGKEEP_ARCHIVE === 'none' && !isAnyServer()) {
+    if (listens() || (process.versions.bun && listensOnLinux())) {
+      throw invalid('this ephemeral replica listens before it has opened its store, so a deployment would lose all data: await fromEnv before you listen')
+    }
+    failProbesUntilOpen('Await fromEnv before you listen')
+  }
+  hasOpened = true
 }
 
 function listens() {
@@ -131,4 +127,4 @@ if (isEphemeral || hasArchive || process.env.RINGKEEP_CONFIG || process.env.RING
   require('node:cluster').once('fork', prepare)
 }
 
-module.exports = { prepare, refuseLateOpen, replicas }
+module.exports = { guardProbes, prepare, replicas }

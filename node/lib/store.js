@@ -13,7 +13,7 @@ const next = require('./next.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
 const { Queue } = require('./queue.js')
-const { prepare, refuseLateOpen, replicas } = require('./replica.js')
+const { guardProbes, prepare, replicas } = require('./replica.js')
 const { asyncDispose } = require('./strong.js')
 
 const DEFAULT_BUCKET = 'default'
@@ -159,7 +159,7 @@ async function fromEnv(path, o = {}) {
   if (next.needsEmptyStore(variables)) return open()
   if (o.waitForReady !== undefined) variables.RINGKEEP_WAIT_FOR_READY = String(o.waitForReady)
   if (addon.wouldSaveAtClose(directory, variables)) {
-    refuseLateOpen(variables)
+    guardProbes(variables)
     prepare()
   }
   const start = () => run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)

@@ -84,11 +84,23 @@ describe('a replica', { concurrency: true }, () => {
     await replica.untilLogged('listens before it has opened its store')
   })
 
-  test('a_server_stops_if_it_does_not_wait_for_its_first_open', async (t) => {
-    const script = `serve().catch(() => {}); require('node:http').createServer().listen(0, '127.0.0.1')`
-    const replica = await start(t, script, { RINGKEEP_SEEDS: '127.0.0.1:1' })
-    await replica.untilLogged('listens before it has opened its store')
-    assert.deepEqual(await replica.ended, [143, null])
+  test('a_server_that_does_not_await_its_open_answers_with_503_until_then', async (t) => {
+    const script = `const http = require('node:http')
+      const probe = () => new Promise((resolve) => http.get({ host: '127.0.0.1', port: server.address().port }, resolve))
+      const server = http.createServer((_, response) => response.end())
+      const canceled = new AbortController()
+      const seeds = process.env.RINGKEEP_SEEDS
+      process.env.RINGKEEP_SEEDS = '127.0.0.1:1'
+      const opening = fromEnv('stuck', { signal: canceled.signal }).catch(() => {})
+      server.listen(0, '127.0.0.1', async () => {
+        const early = await probe()
+        canceled.abort()
+        process.env.RINGKEEP_SEEDS = seeds
+        await opening.then(serve)
+        console.log('statuses', early.statusCode, (await probe()).statusCode)
+      })`
+    const replica = await start(t, script)
+    await replica.untilLogged('statuses 503 200')
   })
 
   test('a_handler_that_only_closes_its_server_ends_the_process', async (t) => {

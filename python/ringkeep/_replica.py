@@ -35,13 +35,7 @@ _RETURN_TIME = 2.0
 _JOB_INTERVAL = 0.01
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
-#: The same until the first store is open.
-_OPEN_INTERVAL = 0.02
 _WATCHER = "ringkeep-sigterm"
-_LATE_OPEN = (
-    "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
-    "wait for from_env at the start, at the top of a module or in a lifespan"
-)
 #: The name with which the socket of a data directory was bound.
 _NODE_SOCKET = "/attach.new"
 #: `PF_FORKNOEXEC` of Linux.
@@ -59,6 +53,8 @@ class _Phase(enum.Enum):
 
 _phase = _Phase.RUNNING
 _is_prepared = False
+#: Undoes `_guard_probes`.
+_until_open = contextlib.ExitStack()
 #: Whether `_terminate` was installed. uvicorn then calls it at its end.
 _has_handler = False
 #: The calls of `work` that have threads. The exit waits for their jobs.
@@ -68,8 +64,8 @@ workers: set[object] = set()
 def prepare() -> None:
     """Called before a node opens that is ephemeral or has an archive."""
     global _is_prepared
-    if os.environ.get("RINGKEEP_ARCHIVE") == "none" and not _ringkeep.has_had_node():
-        _refuse_late_open()
+    if not _is_prepared and os.environ.get("RINGKEEP_ARCHIVE") == "none":
+        _guard_probes()
     _is_prepared = True
     _log.log_deployment()
     handle_sigterm()
@@ -77,21 +73,26 @@ def prepare() -> None:
         os._exit = _close_and_exit
 
 
-def _refuse_late_open() -> None:
+def _guard_probes() -> None:
+    """Refuses a late open. A lifespan may also leave the open to a task, so uvicorn answers with 503 until its end."""
     if _has_started_server() or _has_clients():
-        raise InvalidArgument(_LATE_OPEN)
-    if sys.modules.keys() & {"uvicorn", "gunicorn"}:
-        threading.Thread(target=_stop_early_server, name="ringkeep-open", daemon=True).start()
+        raise InvalidArgument(
+            "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
+            "call from_env at the start, at the top of a module or in a lifespan"
+        )
+    server = _server()
+    if _is_uvicorn(server):
+        _until_open.callback(setattr, server.config, "limit_concurrency", server.config.limit_concurrency)
+        server.config.limit_concurrency = 0
 
 
-def _stop_early_server() -> None:
-    """Stops a server that does not wait for its open. An error could go unnoticed, and the server would pass its probes."""
-    _signals.leave_to_application()
-    while not (_has_started_server() or _ringkeep.has_had_node()):
-        time.sleep(_OPEN_INTERVAL)
-    if not _ringkeep.has_had_node():
-        print(f"ringkeep: {_LATE_OPEN}", file=sys.stderr, flush=True)
-        os.kill(os.getpid(), signal.SIGTERM)
+def note_open() -> None:
+    """Called when such a node has opened."""
+    _until_open.close()
+
+
+def _is_uvicorn(server: object) -> bool:
+    return hasattr(server, "server_state")
 
 
 def _server() -> Any:
@@ -101,7 +102,7 @@ def _server() -> Any:
 
 def _has_started_server() -> bool:
     server = _server()
-    return bool(server.started if hasattr(server, "server_state") else getattr(server, "booted", False))
+    return bool(server.started if _is_uvicorn(server) else getattr(server, "booted", False))
 
 
 def _has_clients() -> bool:

@@ -209,6 +209,13 @@ client.connect(server.getsockname())
     assert platform.start("-c", listen + OPEN + accept + OPEN).wait(TIMEOUT) == 0, platform.log()
 
 
+def probe(port: int) -> int:
+    """Returns the status, once the server has closed the connection."""
+    with socket.create_connection(("127.0.0.1", port)) as connection:
+        connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+        return int(connection.makefile("rb").read().split()[1])
+
+
 OPENS_AT_A_SIGNAL = """
 import ringkeep, signal, threading
 signal.signal(signal.SIGURG, lambda *_: threading.Timer(1, ringkeep.from_env, ["data"]).start())
@@ -229,26 +236,37 @@ def test_an_idle_server_without_an_archive_refuses_a_first_open(platform: Platfo
     port = free_port()
     process = platform.start("-m", *server.format(port).split())
     platform.until_logged(f"http://127.0.0.1:{port}")
-    with socket.create_connection(("127.0.0.1", port)) as probe:
-        probe.sendall(b"GET / HTTP/1.0\r\n\r\n")
-        assert b"200" in probe.makefile("rb").read()
+    assert probe(port) == 200
     os.killpg(process.pid, signal.SIGURG)
     platform.until_logged("serves requests before it has opened its store")
 
 
-@each_server
-def test_a_server_without_an_archive_stops_if_it_does_not_wait_for_its_open(platform: Platform, server: str) -> None:
-    opens = "import ringkeep, threading\nthreading.Thread(target=ringkeep.from_env, args=['data'], daemon=True).start()\n"
-    # Once its directory exists, the open has begun. It never ends, because the seed does not answer.
-    begun = "import os, time\nwhile not os.path.exists('data'): time.sleep(0.01)\n"
-    (platform.directory / "app.py").write_text(opens + begun + STREAMS)
-    platform.start("-m", *server.format(free_port()).split(), seeds=f"127.0.0.1:{free_port()}")
-    platform.until_logged("ringkeep: this ephemeral replica serves requests before it has opened its store")
-    platform.until_logged("Finished server process" if "uvicorn" in server else "Worker exiting")
+OPENS_IN_A_TASK = """
+import asyncio, ringkeep.aio
+
+async def asgi(scope, receive, send):
+    if scope["type"] == "lifespan":
+        asgi.opening = asyncio.create_task(ringkeep.aio.from_env("data"))
+        await send({"type": "lifespan.startup.complete"})
+        await asyncio.sleep(600)
+    await send({"type": "http.response.start", "status": 200})
+    await send({"type": "http.response.body"})
+"""
 
 
-def test_a_replica_does_not_attach_to_a_script_without_its_seeds(platform: Platform) -> None:
-    with ringkeep.open(platform.directory / "data", attach=True):
+def test_a_server_that_does_not_await_its_open_answers_with_503_until_then(platform: Platform) -> None:
+    (platform.directory / "app.py").write_text(OPENS_IN_A_TASK)
+    port, seed = free_port(), f"127.0.0.1:{free_port()}"
+    platform.start("-m", "uvicorn", "app:asgi", f"--port={port}", seeds=seed)
+    platform.until_logged(f"http://127.0.0.1:{port}")
+    assert probe(port) == 503
+    with ringkeep.open(platform.directory / "seed", listen=seed, create=True, partitions=8):
+        platform.until(lambda: probe(port) == 200)
+
+
+@pytest.mark.parametrize("seeds", [[], ["127.0.0.1:1"]], ids=["none", "others"])
+def test_a_replica_does_not_attach_to_a_script_without_its_seeds(platform: Platform, seeds: list[str]) -> None:
+    with ringkeep.open(platform.directory / "data", attach=True, listen="127.0.0.1:0", create=not seeds, seeds=seeds):
         assert platform.start("-c", OPEN, timeout_ms="3000").wait(TIMEOUT) == 1
     assert "this process would be apart from its cluster" in platform.log()
 

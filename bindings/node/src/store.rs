@@ -152,12 +152,6 @@ pub(crate) fn begin_termination() {
     ringkeep_surface::exit::begin_termination();
 }
 
-/// Whether the application has ever got such a node.
-#[napi]
-pub(crate) fn has_had_node() -> bool {
-    ringkeep_surface::exit::has_had_node()
-}
-
 /// Whether `fromEnv` would open such a node.
 #[napi]
 pub(crate) fn would_save_at_close(

@@ -147,12 +147,6 @@ pub(crate) fn has_unsaved_nodes() -> bool {
     ringkeep_surface::exit::has_unsaved_nodes()
 }
 
-/// Whether the application has ever got such a node.
-#[pyfunction]
-pub(crate) fn has_had_node() -> bool {
-    ringkeep_surface::exit::has_had_node()
-}
-
 /// Closes all stores, because the process ends. Returns whether all with an archive have succeeded.
 #[pyfunction]
 pub(crate) fn close_all(py: Python<'_>) -> bool {

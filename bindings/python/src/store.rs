@@ -294,6 +294,10 @@ fn open(py: Python<'_>, op: Op<StoreHandle>, is_async: bool) -> PyResult<Py<PyAn
     caller
         .clone()
         .run_elsewhere(py, op, |py: Python<'_>, handle| {
-            Store::object(py, or_raise(py, handle)?, caller)
+            let handle = or_raise(py, handle)?;
+            if handle.saves_at_close() {
+                py.import("ringkeep._replica")?.call_method0("note_open")?;
+            }
+            Store::object(py, handle, caller)
         })
 }

@@ -116,7 +116,6 @@ type Nodes = Mutex<Vec<Remembered>>;
 
 static NODES: Generations<Nodes> = Generations::new();
 static IS_TERMINATING: AtomicBool = AtomicBool::new(false);
-static HAS_HAD_NODE: AtomicBool = AtomicBool::new(false);
 static HAS_EXIT_HOOK: AtomicBool = AtomicBool::new(false);
 
 /// For C, and for hosts that skip the exit hooks of their language, such as the main process of uWSGI.
@@ -128,12 +127,6 @@ extern "C" fn close_at_exit() {
 #[must_use]
 pub fn has_unsaved_nodes() -> bool {
     NODES.get().is_some_and(|nodes| !nodes.lock().is_empty())
-}
-
-/// Whether the application has ever got such a node.
-#[must_use]
-pub fn has_had_node() -> bool {
-    HAS_HAD_NODE.load(Ordering::Acquire)
 }
 
 /// Remembers a store until [`forget`], if it saves its data when it closes.
@@ -151,7 +144,6 @@ pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
         if !HAS_EXIT_HOOK.swap(true, Ordering::AcqRel) {
             sigterm::at_exit(close_at_exit);
         }
-        HAS_HAD_NODE.fetch_or(!is_starting, Ordering::AcqRel);
         nodes.lock().push(Remembered {
             scope: Arc::clone(scope),
             store: store.clone(),

@@ -4,28 +4,28 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ring::digest::{SHA256, digest};
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::{Durability, Secret, Settings};
 
 use crate::notice;
 
-/// Besides its URL, these say where an archive in a cloud is.
-const ENDPOINT_VARIABLES: [&str; 7] = [
-    "AWS_ENDPOINT",
-    "AWS_ENDPOINT_URL",
-    "AWS_ENDPOINT_URL_S3",
-    "AZURE_ENDPOINT",
-    "AZURE_STORAGE_ACCOUNT_NAME",
-    "AZURE_STORAGE_ENDPOINT",
-    "GOOGLE_BASE_URL",
+/// Besides its URL, these say where an archive of a scheme is. Of each list, the first variable that is set counts.
+const ENDPOINT_VARIABLES: [(&str, &[&str]); 4] = [
+    (
+        "s3:",
+        &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"],
+    ),
+    ("gs:", &["GOOGLE_BASE_URL"]),
+    ("az:", &["AZURE_STORAGE_ACCOUNT_NAME"]),
+    ("az:", &["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"]),
 ];
 
 /// One setting of a process. Its file exists if the last process of the node had that setting.
 struct Mark {
     name: &'static str,
     path: PathBuf,
-    /// Hashes of the values that suit this process, beginning with the one that it uses. Empty without the setting.
+    /// Hashes of its values. The node suits this process if it uses any of them. Empty without the setting.
     hashes: Vec<Vec<u8>>,
 }
 
@@ -49,13 +49,16 @@ impl Mark {
         fs::read(&self.path).ok()
     }
 
-    fn write(&self) {
+    /// Records that the node uses the first `count` values.
+    fn write(&self, count: usize) {
+        let used = self.hashes.iter().take(count).flatten().copied();
+        let content = (!self.hashes.is_empty()).then(|| used.collect());
         // Other processes must not see a half-written file at each takeover.
-        if self.stored().as_ref() == self.hashes.first() {
+        if self.stored() == content {
             return;
         }
-        let _full_disk = match self.hashes.first() {
-            Some(hash) => fs::write(&self.path, hash),
+        let _full_disk = match content {
+            Some(content) => fs::write(&self.path, content),
             None => fs::remove_file(&self.path),
         };
         ringkeep_platform::files::inherit_owner(&self.path);
@@ -68,8 +71,9 @@ impl Mark {
 
     /// Fails if this process has the setting, and the node has none or another one.
     fn check(&self, consequence: &str) -> Result<()> {
-        let suits = |stored| self.hashes.contains(&stored);
-        if self.hashes.is_empty() || self.stored().is_some_and(suits) {
+        let stored = self.stored().unwrap_or_default();
+        let is_used = |hash: &Vec<u8>| stored.chunks(SHA256_OUTPUT_LEN).any(|used| used == hash);
+        if self.hashes.is_empty() || self.hashes.iter().any(is_used) {
             return Ok(());
         }
         Err(Error::invalid(format!(
@@ -98,7 +102,7 @@ impl LastSettings {
         let secret = settings.secret_of_archive().filter(|_| has_archive);
         let secrets = secret.into_iter().flat_map(Secret::reveal);
         Self {
-            seeds: flag("seeds", !settings.seeds.is_empty()),
+            seeds: Mark::new(directory, "seeds", &settings.seeds),
             archive: Mark::new(directory, "archive", settings.archive.as_deref().map(place)),
             archive_secret: Mark::new(directory, "archive_secret", secrets),
             archive_caches: flag("archive_caches", has_archive && settings.archive_caches),
@@ -117,9 +121,10 @@ impl LastSettings {
                 "this node no longer writes its archive, because this process lacks the setting archive",
             );
         }
-        let others = [&self.seeds, &self.durability];
-        for mark in self.of_archive().into_iter().chain(others) {
-            mark.write();
+        self.seeds.write(usize::MAX);
+        // Only the first secret encrypts.
+        for mark in self.of_archive().into_iter().chain([&self.durability]) {
+            mark.write(1);
         }
     }
 
@@ -136,7 +141,7 @@ impl LastSettings {
         )))
     }
 
-    /// Fails if this process has seeds, and the node has none.
+    /// Fails if this process has seeds, and the node has none of them.
     pub(super) fn check_seeds(&self) -> Result<()> {
         self.seeds
             .check("this process would be apart from its cluster")
@@ -161,8 +166,11 @@ impl LastSettings {
 /// Everything that tells one archive from another.
 fn place(url: &str) -> String {
     let mut parts = vec![url.trim_end_matches('/').to_owned()];
-    if !url.starts_with("file:") {
-        parts.extend(ENDPOINT_VARIABLES.map(|name| std::env::var(name).unwrap_or_default()));
+    for (scheme, names) in ENDPOINT_VARIABLES {
+        if url.starts_with(scheme) {
+            let mut values = names.iter().flat_map(std::env::var);
+            parts.extend(values.find(|value| !value.is_empty()));
+        }
     }
     parts.join("\n")
 }
