@@ -79,7 +79,7 @@ describe('a replica', { concurrency: true }, () => {
   test('the_first_open_of_a_cluster_worker_that_listens_is_refused', async (t) => {
     const script = `const cluster = require('node:cluster')
       if (cluster.isPrimary) cluster.fork()
-      else require('node:http').createServer().listen(0, '127.0.0.1', serve)`
+      else require('node:http').createServer().listen(0, '127.0.0.1', () => setImmediate(serve))`
     const replica = await start(t, script)
     await replica.untilLogged('listens before it has opened its store')
   })
