@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import _thread
 import atexit
-import collections
 import contextlib
 import enum
+import functools
+import gc
 import glob
 import importlib
 import logging
@@ -19,7 +20,8 @@ import sys
 import threading
 import time
 import traceback
-from types import CodeType, FrameType
+from collections.abc import Iterator
+from types import FrameType, MethodType
 from typing import Any, NoReturn
 
 from . import _exit, _log, _ringkeep, _signals
@@ -51,6 +53,16 @@ class _Phase(enum.Enum):
     EXITING = 2
 
 
+class _CaughtSignals(list[int]):
+    """Replaces the list of uvicorn, and stays empty. uvicorn ends by raising those signals, which skips `atexit`."""
+
+    has_any = False
+
+    def append(self, _number: int) -> None:
+        self.has_any = True
+
+
+_caught_signals = _CaughtSignals()
 _phase = _Phase.RUNNING
 _is_prepared = False
 #: Undoes `_guard_probes`.
@@ -97,7 +109,22 @@ def _is_uvicorn(server: object) -> bool:
 
 def _server() -> Any:
     """The object that handles SIGTERM: the server of uvicorn, or a worker or the main process of gunicorn."""
-    return getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    handler = signal.getsignal(signal.SIGTERM)
+    owner = getattr(handler, "__self__", None)
+    if _is_uvicorn(owner) or handler is _terminate or not callable(handler):
+        return owner
+    return _uvicorn_behind(id(handler)) or owner
+
+
+@functools.lru_cache(1)
+def _uvicorn_behind(_handler_id: int) -> Any:
+    """The server whose handler the application has wrapped in its own. Searches the heap, once for each handler."""
+    base = getattr(sys.modules.get("uvicorn.server"), "Server", None)
+    if base is None:
+        return None
+    servers = [found for found in gc.get_referrers(base, *base.__subclasses__()) if issubclass(type(found), base)]
+    methods = (found for found in gc.get_referrers(*servers) if type(found) is MethodType)
+    return next((method.__self__ for method in methods if method.__name__ == "handle_exit"), None)
 
 
 def _has_started_server() -> bool:
@@ -119,7 +146,15 @@ def _has_clients() -> bool:
     # The port or the path of each socket, and whether it listens.
     ends = {(row[1].rpartition(":")[2], row[3] == "0A") for row in rows("tcp", 9) + rows("tcp6", 9)}
     ends |= {(row[7], row[3] == "00010000") for row in rows("unix", 6) if row[7:] and not row[-1].endswith(_NODE_SOCKET)}
-    return any(listens and (address, False) in ends for address, listens in ends)
+    served = _addresses_of_gunicorn() or {address for address, listens in ends if listens}
+    return any((address, False) in ends for address in served)
+
+
+def _addresses_of_gunicorn() -> set[str]:
+    """The ports and paths that this worker serves. It may have inherited clients of others, such as that of metrics."""
+    workers = (frame.f_locals.get("worker") for frame in _frames() if frame.f_code.co_name == "spawn_worker")
+    names = [listener.getsockname() for worker in workers for listener in getattr(worker, "sockets", [])]
+    return {f"{name[1]:04X}" if isinstance(name, tuple) else name for name in names}
 
 
 def _is_forked() -> bool:
@@ -178,10 +213,9 @@ def _install_handler() -> None:
 
 
 def _let_uvicorn_exit() -> None:
-    """uvicorn ends by raising the signals that it has caught, which skips `atexit`. This makes it forget them."""
     server = _server()
     if hasattr(server, "_captured_signals"):
-        server._captured_signals = collections.deque(maxlen=0)
+        server._captured_signals = _caught_signals
 
 
 def _start_watching() -> None:
@@ -210,18 +244,18 @@ def _watch_server(listeners: set[str]) -> None:
 
 
 def _is_stopping() -> bool:
-    if getattr(sys.modules.get("celery.worker.state"), "should_stop", None) is not None:
+    if _caught_signals.has_any or getattr(sys.modules.get("celery.worker.state"), "should_stop", None) is not None:
         return True
     server = _server()
     # With `--preload`, this is the main process of gunicorn. With `--reuse-port`, it never has listeners.
     if getattr(server, "WORKERS", None):
-        return _is_running(server.stop.__code__) if server.cfg.reuse_port else not server.LISTENERS
+        return any(frame.f_code is server.stop.__code__ for frame in _frames()) if server.cfg.reuse_port else not server.LISTENERS
     return getattr(server, "should_exit", False) or not getattr(server, "alive", True)
 
 
-def _is_running(code: CodeType) -> bool:
-    stacks = (traceback.walk_stack(frame) for frame in sys._current_frames().values())
-    return any(frame.f_code is code for stack in stacks for frame, _ in stack)
+def _frames() -> Iterator[FrameType]:
+    """The running calls of all threads."""
+    return (frame for innermost in sys._current_frames().values() for frame, _ in traceback.walk_stack(innermost))
 
 
 def _is_replaced(listeners: set[str]) -> bool:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 import ringkeep
-from conftest import TIMEOUT
+from conftest import TIMEOUT, free_port
 from ringkeep import errors
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs SIGTERM and fork")
@@ -207,6 +207,19 @@ def test_a_process_reports_that_the_process_of_its_node_lacks_its_archive(tmp_pa
             db.cluster.wait_archived(timeout=0.5)
         with pytest.raises(errors.InvalidArgument, match=reason):
             db.close()
+
+
+def test_a_script_reports_that_a_command_runs_its_node_without_the_archive(tmp_path: Path) -> None:
+    data, archive, address = tmp_path / "data", (tmp_path / "archive").as_uri(), f"127.0.0.1:{free_port()}"
+    with ringkeep.open(data, partitions=4, archive=archive, listen=address, seeds=[address], config={"expect": 1}) as db:
+        db.put("key", "value", timeout=TIMEOUT)
+    with subprocess.Popen([sys.executable, "-m", "ringkeep", "keys", "watch", "--path", data, "key"]) as command:
+        try:
+            with ringkeep.open(data, attach=True, archive=archive, config={"timeout_ms": 60_000}) as db:
+                status = db.cluster.status()
+        finally:
+            command.terminate()
+    assert status.health == "degraded" and "a command with --path" in status.notes[0], status
 
 
 def test_a_process_may_attach_during_the_rotation_of_the_secret(tmp_path: Path) -> None:

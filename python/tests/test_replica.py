@@ -135,12 +135,23 @@ async def lifespan(app):
 
 app = Starlette(lifespan=lifespan)
 """
+BEHIND_ITS_OWN_HANDLER = """
+import contextlib, ringkeep.aio, signal
+
+@contextlib.asynccontextmanager
+async def lifespan(app):
+    previous = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))
+    app.state.db = await ringkeep.aio.from_env("data")
+    yield
+
+app = Starlette(lifespan=lifespan)
+"""
 
 
 @pytest.mark.parametrize(
     ("app", "workers", "exit_code"),
-    [(AT_IMPORT, 1, 143), (AT_IMPORT, 2, 0), (IN_LIFESPAN, 1, 0)],
-    ids=["at_import", "with_workers", "in_lifespan"],
+    [(AT_IMPORT, 1, 143), (AT_IMPORT, 2, 0), (IN_LIFESPAN, 1, 0), (BEHIND_ITS_OWN_HANDLER, 1, 0)],
+    ids=["at_import", "with_workers", "in_lifespan", "behind_its_own_handler"],
 )
 def test_plain_uvicorn_hands_over(platform: Platform, app: str, workers: int, exit_code: int) -> None:
     (platform.directory / "app.py").write_text("from starlette.applications import Starlette\n" + app)
@@ -262,6 +273,30 @@ def test_a_server_that_does_not_await_its_open_answers_with_503_until_then(platf
     assert probe(port) == 503
     with ringkeep.open(platform.directory / "seed", listen=seed, create=True, partitions=8):
         platform.until(lambda: probe(port) == 200)
+
+
+def test_sigterm_ends_an_open_that_uvicorn_has_left_to_a_thread(platform: Platform) -> None:
+    in_a_thread = OPENS_IN_A_TASK.replace("ringkeep.aio.from_env(", "asyncio.to_thread(ringkeep.from_env, ")
+    (platform.directory / "app.py").write_text(in_a_thread.replace("await asyncio.sleep(600)", "return await receive()"))
+    process = platform.start("-m", "uvicorn", "app:asgi", f"--port={free_port()}", seeds="127.0.0.1:1")
+    platform.until_logged("Uvicorn running")
+    platform.until((platform.directory / "data/attach.sock").exists)
+    process.terminate()
+    assert process.wait(TIMEOUT) == 0, platform.log()
+
+
+HAS_A_CLIENT_OF_METRICS = """
+import socket
+server = socket.create_server(("127.0.0.1", 0))
+ends = socket.create_connection(server.getsockname()), server.accept()
+"""
+
+
+def test_a_worker_of_gunicorn_may_inherit_a_client_of_another_port(platform: Platform) -> None:
+    (platform.directory / "gunicorn.conf.py").write_text(HAS_A_CLIENT_OF_METRICS)
+    (platform.directory / "app.py").write_text(OPEN + "print('opened')" + STREAMS)
+    platform.start("-um", "gunicorn", "app:wsgi", "-t0", "--no-control-socket", f"-b127.0.0.1:{free_port()}")
+    platform.until_logged("opened\n")
 
 
 @pytest.mark.parametrize("seeds", [[], ["127.0.0.1:1"]], ids=["none", "others"])

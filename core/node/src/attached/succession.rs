@@ -4,11 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::visit::may_have_visitor;
 use super::{AttachedCore, PAUSE, PROBE_TIMEOUT};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_store::{Backend, ReadyWait, Succession, driver_of};
 use ringkeep_wire::control::Status;
+
+const VISITOR_LACKS_ARCHIVE: &str = "the archive lacks the writes of this process, because a command with --path runs its \
+    node: end that command, and give this process the variables of the application";
 
 impl Succession for AttachedCore {
     fn backend(&self) -> Arc<dyn Backend> {
@@ -71,11 +75,15 @@ impl Succession for AttachedCore {
     }
 
     fn amend(&self, status: &mut Status) {
+        let misses_archive = self.settings.archive.is_some() && status.archive_lag_ms.is_none();
+        let is_visited = self.node.get().is_none() && may_have_visitor(self.directory());
+        let of_visitor =
+            (misses_archive && is_visited).then(|| Error::invalid(VISITOR_LACKS_ARCHIVE));
         if self.check_archive().is_err() {
             status.archive_lag_ms = None;
             status.archive_eventual_lag_ms = None;
         }
-        for error in self.other_settings() {
+        for error in self.other_settings().chain(of_visitor) {
             status.notes.insert(0, error.message().to_owned());
             if status.available {
                 "degraded".clone_into(&mut status.health);

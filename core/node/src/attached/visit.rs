@@ -147,6 +147,11 @@ impl Visitor {
     }
 }
 
+/// Whether a visitor runs the node of a directory, or has lately tried to.
+pub(super) fn may_have_visitor(directory: &Path) -> bool {
+    directory.join(VISITOR).exists()
+}
+
 /// Tells a visitor to give way. Returns whether there may be one.
 pub(crate) fn dismiss_visitor(directory: &Path) -> bool {
     std::fs::remove_file(directory.join(VISITOR)).is_ok()
