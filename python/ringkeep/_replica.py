@@ -9,7 +9,6 @@ import _thread
 import atexit
 import contextlib
 import enum
-import functools
 import gc
 import glob
 import importlib
@@ -53,22 +52,12 @@ class _Phase(enum.Enum):
     EXITING = 2
 
 
-class _CaughtSignals(list[int]):
-    """Replaces the list of uvicorn, and stays empty. uvicorn ends by raising those signals, which skips `atexit`."""
-
-    has_any = False
-
-    def append(self, _number: int) -> None:
-        self.has_any = True
-
-
-_caught_signals = _CaughtSignals()
 _phase = _Phase.RUNNING
 _is_prepared = False
 #: Undoes `_guard_probes`.
 _until_open = contextlib.ExitStack()
-#: Whether `_terminate` was installed. uvicorn then calls it at its end.
-_has_handler = False
+#: The signals that a server of uvicorn has caught, once it has any.
+_caught_signals: list[int] = []
 #: The calls of `work` that have threads. The exit waits for their jobs.
 workers: set[object] = set()
 
@@ -87,12 +76,14 @@ def prepare() -> None:
 
 def _guard_probes() -> None:
     """Refuses a late open. A lifespan may also leave the open to a task, so uvicorn answers with 503 until its end."""
-    if _has_started_server() or _has_clients():
+    server = _server()
+    if not _is_uvicorn(server):
+        server = _wrapped_uvicorn() or server
+    if _has_started(server) or _has_clients():
         raise InvalidArgument(
             "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
             "call from_env at the start, at the top of a module or in a lifespan"
         )
-    server = _server()
     if _is_uvicorn(server):
         _until_open.callback(setattr, server.config, "limit_concurrency", server.config.limit_concurrency)
         server.config.limit_concurrency = 0
@@ -109,26 +100,24 @@ def _is_uvicorn(server: object) -> bool:
 
 def _server() -> Any:
     """The object that handles SIGTERM: the server of uvicorn, or a worker or the main process of gunicorn."""
-    handler = signal.getsignal(signal.SIGTERM)
-    owner = getattr(handler, "__self__", None)
-    if _is_uvicorn(owner) or handler is _terminate or not callable(handler):
-        return owner
-    return _uvicorn_behind(id(handler)) or owner
+    return getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
 
 
-@functools.lru_cache(1)
-def _uvicorn_behind(_handler_id: int) -> Any:
-    """The server whose handler the application has wrapped in its own. Searches the heap, once for each handler."""
-    base = getattr(sys.modules.get("uvicorn.server"), "Server", None)
-    if base is None:
+def _uvicorn_class() -> Any:
+    return getattr(sys.modules.get("uvicorn.server"), "Server", None)
+
+
+def _wrapped_uvicorn() -> Any:
+    """The server whose handler the application has wrapped in its own. This searches the heap."""
+    base = _uvicorn_class()
+    if base is None or not callable(signal.getsignal(signal.SIGTERM)):
         return None
     servers = [found for found in gc.get_referrers(base, *base.__subclasses__()) if issubclass(type(found), base)]
     methods = (found for found in gc.get_referrers(*servers) if type(found) is MethodType)
     return next((method.__self__ for method in methods if method.__name__ == "handle_exit"), None)
 
 
-def _has_started_server() -> bool:
-    server = _server()
+def _has_started(server: Any) -> bool:
     return bool(server.started if _is_uvicorn(server) else getattr(server, "booted", False))
 
 
@@ -154,7 +143,7 @@ def _addresses_of_gunicorn() -> set[str]:
     """The ports and paths that this worker serves. It may have inherited clients of others, such as that of metrics."""
     workers = (frame.f_locals.get("worker") for frame in _frames() if frame.f_code.co_name == "spawn_worker")
     names = [listener.getsockname() for worker in workers for listener in getattr(worker, "sockets", [])]
-    return {f"{name[1]:04X}" if isinstance(name, tuple) else name for name in names}
+    return {f"{name[1]:04X}" if isinstance(name, tuple) else os.fsdecode(name).partition(" ")[0] for name in names}
 
 
 def _is_forked() -> bool:
@@ -184,9 +173,12 @@ def handle_sigterm() -> None:
     # The main thread may still start a server.
     if sys.modules.keys() & {"uvicorn", "gunicorn", "celery"} or threading.current_thread() is not threading.main_thread():
         _start_watching()
-    if signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
-        _let_uvicorn_exit()
-    else:
+    _follow_uvicorn()
+    _replace_default_handlers()
+
+
+def _replace_default_handlers() -> None:
+    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
         _install_handler()
     if signal.getsignal(signal.SIGINT) == signal.SIG_DFL:
         _ringkeep.close_at_sigterm()
@@ -201,21 +193,30 @@ def _await_jobs() -> None:
 
 
 def _install_handler() -> None:
-    global _has_handler
     try:
         signal.signal(signal.SIGTERM, _terminate)
     except ValueError:
         # This is not the main thread.
         _ringkeep.close_at_sigterm()
     else:
-        _has_handler = True
         _ringkeep.watch_sigterm()
 
 
-def _let_uvicorn_exit() -> None:
-    server = _server()
-    if hasattr(server, "_captured_signals"):
-        server._captured_signals = _caught_signals
+def _follow_uvicorn() -> None:
+    """At its end, uvicorn restores the earlier handlers, and raises the signals that it has caught. The default handler
+    would skip `atexit`. The only hook between those two steps is its look at the list of signals."""
+    name = "_captured_signals"
+
+    def read(server: object) -> list[int]:
+        global _caught_signals
+        _caught_signals = vars(server).setdefault(name, [])
+        if _caught_signals:
+            _replace_default_handlers()
+        return _caught_signals
+
+    base = _uvicorn_class()
+    if base is not None and not hasattr(base, name):
+        setattr(base, name, property(read, lambda server, signals: vars(server).update({name: signals})))
 
 
 def _start_watching() -> None:
@@ -237,14 +238,13 @@ def _watch_server(listeners: set[str]) -> None:
     """Begins the handover once the server has got SIGTERM. It waits for open streams or tasks until it is killed."""
     _signals.leave_to_application()
     while not _is_stopping() or _is_replaced(listeners):
-        if not _has_handler:
-            _let_uvicorn_exit()
+        _follow_uvicorn()
         time.sleep(_WATCH_INTERVAL)
     _ringkeep.begin_termination()
 
 
 def _is_stopping() -> bool:
-    if _caught_signals.has_any or getattr(sys.modules.get("celery.worker.state"), "should_stop", None) is not None:
+    if signal.SIGTERM in _caught_signals or getattr(sys.modules.get("celery.worker.state"), "should_stop", None) is not None:
         return True
     server = _server()
     # With `--preload`, this is the main process of gunicorn. With `--reuse-port`, it never has listeners.
@@ -343,11 +343,10 @@ def _unblock_after_fork() -> None:
 
 
 def _reset_in_child() -> None:
-    global _phase, _has_handler
+    global _phase
     _phase = _Phase.RUNNING
     if signal.getsignal(signal.SIGTERM) is _terminate:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        _has_handler = False
     # A worker that has inherited the store may take the node over.
     if _is_prepared:
         os._exit = _close_and_exit

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from textwrap import indent
 
 import pytest
 import ringkeep
@@ -135,6 +136,7 @@ async def lifespan(app):
 
 app = Starlette(lifespan=lifespan)
 """
+THREAD = "import threading\nthreading.Timer(600, print).start()"
 BEHIND_ITS_OWN_HANDLER = """
 import contextlib, ringkeep.aio, signal
 
@@ -150,8 +152,8 @@ app = Starlette(lifespan=lifespan)
 
 @pytest.mark.parametrize(
     ("app", "workers", "exit_code"),
-    [(AT_IMPORT, 1, 143), (AT_IMPORT, 2, 0), (IN_LIFESPAN, 1, 0), (BEHIND_ITS_OWN_HANDLER, 1, 0)],
-    ids=["at_import", "with_workers", "in_lifespan", "behind_its_own_handler"],
+    [(AT_IMPORT, 1, 143), (AT_IMPORT, 2, 0), (IN_LIFESPAN, 1, 143), (BEHIND_ITS_OWN_HANDLER, 1, 143), (IN_LIFESPAN + THREAD, 1, 143)],
+    ids=["at_import", "with_workers", "in_lifespan", "behind_its_own_handler", "beside_a_thread"],
 )
 def test_plain_uvicorn_hands_over(platform: Platform, app: str, workers: int, exit_code: int) -> None:
     (platform.directory / "app.py").write_text("from starlette.applications import Starlette\n" + app)
@@ -265,8 +267,12 @@ async def asgi(scope, receive, send):
 """
 
 
-def test_a_server_that_does_not_await_its_open_answers_with_503_until_then(platform: Platform) -> None:
-    (platform.directory / "app.py").write_text(OPENS_IN_A_TASK)
+WRAPS_THE_HANDLER = "import signal\nprevious = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))\n"
+
+
+@pytest.mark.parametrize("wrapper", ["", WRAPS_THE_HANDLER], ids=["plain", "behind_its_own_handler"])
+def test_a_server_that_does_not_await_its_open_answers_with_503_until_then(platform: Platform, wrapper: str) -> None:
+    (platform.directory / "app.py").write_text(OPENS_IN_A_TASK.replace("        asgi.opening", indent(wrapper, " " * 8) + "        asgi.opening"))
     port, seed = free_port(), f"127.0.0.1:{free_port()}"
     platform.start("-m", "uvicorn", "app:asgi", f"--port={port}", seeds=seed)
     platform.until_logged(f"http://127.0.0.1:{port}")
@@ -278,11 +284,12 @@ def test_a_server_that_does_not_await_its_open_answers_with_503_until_then(platf
 def test_sigterm_ends_an_open_that_uvicorn_has_left_to_a_thread(platform: Platform) -> None:
     in_a_thread = OPENS_IN_A_TASK.replace("ringkeep.aio.from_env(", "asyncio.to_thread(ringkeep.from_env, ")
     (platform.directory / "app.py").write_text(in_a_thread.replace("await asyncio.sleep(600)", "return await receive()"))
-    process = platform.start("-m", "uvicorn", "app:asgi", f"--port={free_port()}", seeds="127.0.0.1:1")
+    archive = (platform.directory / "archive").as_uri()
+    process = platform.start("-m", "uvicorn", "app:asgi", f"--port={free_port()}", seeds="127.0.0.1:1", archive=archive, secret="a" * 32)
     platform.until_logged("Uvicorn running")
     platform.until((platform.directory / "data/attach.sock").exists)
     process.terminate()
-    assert process.wait(TIMEOUT) == 0, platform.log()
+    assert process.wait(TIMEOUT) == 143, platform.log()
 
 
 HAS_A_CLIENT_OF_METRICS = """

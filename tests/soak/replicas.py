@@ -68,7 +68,7 @@ class Replica:
         self.process.terminate()
         code = await asyncio.wait_for(self.process.wait(), TIMEOUT)
         # After its shutdown, uvicorn passes the signal to the handler before its own. Only an ephemeral node has one.
-        assert code in (0, -signal.SIGTERM), f"a replica has ended with {code}: see {self.log}"
+        assert code in (128 + signal.SIGTERM, -signal.SIGTERM), f"a replica has ended with {code}: see {self.log}"
         self.check_log()
 
     async def kill(self):
