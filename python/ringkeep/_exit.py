@@ -10,12 +10,14 @@ from . import _ringkeep
 #: Whether `end` has begun, and whether it has returned.
 is_ending = False
 has_ended = False
+#: The result of `end`.
+is_saved = True
 
 
 @atexit.register
 def end() -> bool:
     """Closes the stores, and then the log, which reports a failed handover. Returns whether the archives have all."""
-    global is_ending, has_ended
+    global is_ending, has_ended, is_saved
     is_ending = True
     is_saved = _ringkeep.close_all()
     if not is_saved:

@@ -37,6 +37,7 @@ _JOB_INTERVAL = 0.01
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
 _WATCHER = "ringkeep-sigterm"
+_SIGNAL_LIST = "_captured_signals"
 #: The name with which the socket of a data directory was bound.
 _NODE_SOCKET = "/attach.new"
 #: `PF_FORKNOEXEC` of Linux.
@@ -56,7 +57,7 @@ _phase = _Phase.RUNNING
 _is_prepared = False
 #: Undoes `_guard_probes`.
 _until_open = contextlib.ExitStack()
-#: The signals that a server of uvicorn has caught, once it has any.
+#: The signals that a handler of the application has passed on to uvicorn.
 _caught_signals: list[int] = []
 #: The calls of `work` that have threads. The exit waits for their jobs.
 workers: set[object] = set()
@@ -76,9 +77,7 @@ def prepare() -> None:
 
 def _guard_probes() -> None:
     """Refuses a late open. A lifespan may also leave the open to a task, so uvicorn answers with 503 until its end."""
-    server = _server()
-    if not _is_uvicorn(server):
-        server = _wrapped_uvicorn() or server
+    server = _wrapped_uvicorn() or _server()
     if _has_started(server) or _has_clients():
         raise InvalidArgument(
             "this ephemeral replica serves requests before it has opened its store, so a deployment would lose all data: "
@@ -103,6 +102,12 @@ def _server() -> Any:
     return getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
 
 
+def _has_foreign_handler() -> bool:
+    """Whether SIGTERM has a handler that is neither ours nor that of uvicorn."""
+    handler = signal.getsignal(signal.SIGTERM)
+    return callable(handler) and handler is not _terminate and not _is_uvicorn(_server())
+
+
 def _uvicorn_class() -> Any:
     return getattr(sys.modules.get("uvicorn.server"), "Server", None)
 
@@ -110,7 +115,7 @@ def _uvicorn_class() -> Any:
 def _wrapped_uvicorn() -> Any:
     """The server whose handler the application has wrapped in its own. This searches the heap."""
     base = _uvicorn_class()
-    if base is None or not callable(signal.getsignal(signal.SIGTERM)):
+    if base is None or not _has_foreign_handler():
         return None
     servers = [found for found in gc.get_referrers(base, *base.__subclasses__()) if issubclass(type(found), base)]
     methods = (found for found in gc.get_referrers(*servers) if type(found) is MethodType)
@@ -203,20 +208,26 @@ def _install_handler() -> None:
 
 
 def _follow_uvicorn() -> None:
-    """At its end, uvicorn restores the earlier handlers, and raises the signals that it has caught. The default handler
-    would skip `atexit`. The only hook between those two steps is its look at the list of signals."""
-    name = "_captured_signals"
-
-    def read(server: object) -> list[int]:
-        global _caught_signals
-        _caught_signals = vars(server).setdefault(name, [])
-        if _caught_signals:
-            _replace_default_handlers()
-        return _caught_signals
-
+    """Hooks into the list in which each server of uvicorn notes the signals that it has caught."""
     base = _uvicorn_class()
-    if base is not None and not hasattr(base, name):
-        setattr(base, name, property(read, lambda server, signals: vars(server).update({name: signals})))
+    if base is not None and not hasattr(base, _SIGNAL_LIST):
+        setattr(base, _SIGNAL_LIST, property(_read_signals, lambda server, signals: vars(server).update({_SIGNAL_LIST: signals})))
+
+
+def _read_signals(server: object) -> list[int]:
+    """At its end, uvicorn restores the earlier handlers, and raises these signals. A default one would skip `atexit`."""
+    global _caught_signals
+    signals: list[int] = vars(server).setdefault(_SIGNAL_LIST, [])
+    if _has_foreign_handler():
+        _caught_signals = signals
+    if signal.SIG_DFL not in map(signal.getsignal, signals):
+        return signals
+    _replace_default_handlers()
+    _ringkeep.begin_termination()
+    # The signal would not have ended process 1.
+    if os.getpid() != 1:
+        _thread.start_new_thread(_end_after_jobs, ())
+    return []
 
 
 def _start_watching() -> None:
@@ -300,10 +311,18 @@ def _terminate_after_jobs() -> None:
     _phase = _Phase.EXITING
     if _exit.is_ending:
         return
-    if sys.platform == "win32":
+    # asyncio resets the handler when it closes a loop.
+    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        _end_after_unwinding()
+    elif sys.platform == "win32":
         _thread.interrupt_main(signal.SIGTERM)
     else:
         os.kill(os.getpid(), signal.SIGTERM)
+
+
+def _end_after_jobs() -> None:
+    _await_jobs()
+    _end_after_unwinding()
 
 
 def _end_after_unwinding() -> None:
@@ -322,7 +341,7 @@ def _end_now() -> None:
         else:
             _exit.end()
     finally:
-        _flush_and_exit(_TERMINATED)
+        _flush_and_exit(_TERMINATED if _exit.is_saved else 1)
 
 
 def _flush_and_exit(code: int) -> None:

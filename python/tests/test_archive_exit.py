@@ -59,6 +59,21 @@ db.put("last", "value", timeout=60)
 subprocess.Popen(["sh", "-c", f"sleep 1; kill {os.getpid()}"])
 time.sleep(600)
 """
+WITH_A_RESET_DURING_A_JOB = """
+start()
+def job(_):
+    db.put("last", "value", timeout=60)
+    os.kill(os.getpid(), 15)
+    reset.wait()
+reset = threading.Event()
+db.queue("jobs").push("job")
+threading.Thread(target=db.queue("jobs").work, args=[job]).start()
+while not ringkeep._ringkeep.are_workers_finishing():
+    time.sleep(0.01)
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
+reset.set()
+time.sleep(600)
+"""
 IN_THE_POOL_OF_GEVENT = """
 import gevent.monkey, logging
 gevent.monkey.patch_all()
@@ -90,8 +105,8 @@ def run(directory: Path, main: str, close_ms: int) -> subprocess.CompletedProces
 
 @pytest.mark.parametrize(
     ("main", "code"),
-    [(IN_A_THREAD, 143), (IN_A_CHILD, 143), (WITH_A_FATAL_SIGINT, -2), (WITH_GEVENT, 143)],
-    ids=["in_a_thread", "in_a_child", "with_a_fatal_sigint", "with_gevent"],
+    [(IN_A_THREAD, 143), (IN_A_CHILD, 143), (WITH_A_FATAL_SIGINT, -2), (WITH_GEVENT, 143), (WITH_A_RESET_DURING_A_JOB, 143)],
+    ids=["in_a_thread", "in_a_child", "with_a_fatal_sigint", "with_gevent", "with_a_reset_during_a_job"],
 )
 def test_a_signal_without_a_handler_archives_the_store(tmp_path: Path, main: str, code: int) -> None:
     ended = run(tmp_path, main, close_ms=60_000)
@@ -256,8 +271,9 @@ def test_the_pool_of_gevent_gets_no_log_thread_that_would_hold_up_the_exit(tmp_p
     assert ended.returncode == 1 and "call it in the main thread" in ended.stderr, ended.stderr
 
 
-def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path) -> None:
-    ended = run(tmp_path, WITHOUT_ITS_ARCHIVE, close_ms=2_000)
+@pytest.mark.parametrize("end", ["", "threading.Timer(600, print).start()\nwrite_and_terminate()"], ids=["normal", "forced"])
+def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path, end: str) -> None:
+    ended = run(tmp_path, WITHOUT_ITS_ARCHIVE + end, close_ms=2_000)
     assert ended.returncode == 1 and "without archiving" in ended.stderr, ended.stderr
 
 

@@ -67,8 +67,8 @@ class Replica:
     async def stop(self):
         self.process.terminate()
         code = await asyncio.wait_for(self.process.wait(), TIMEOUT)
-        # After its shutdown, uvicorn passes the signal to the handler before its own. Only an ephemeral node has one.
-        assert code in (128 + signal.SIGTERM, -signal.SIGTERM), f"a replica has ended with {code}: see {self.log}"
+        # After its shutdown, uvicorn raises the signal again. Only a node that saves its data at the exit prevents that.
+        assert code in (0, 128 + signal.SIGTERM, -signal.SIGTERM), f"a replica has ended with {code}: see {self.log}"
         self.check_log()
 
     async def kill(self):

@@ -389,7 +389,7 @@ impl AttachedCore {
         }
     }
 
-    /// What this process lacks because another one runs the node.
+    /// The settings of this process that have no effect, because another one runs the node.
     fn other_settings(&self) -> impl Iterator<Item = Error> {
         let checks = [LastSettings::check_archive, LastSettings::check_durability];
         let checks = checks.into_iter().filter(|_| self.node.get().is_none());
