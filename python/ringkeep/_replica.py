@@ -224,9 +224,7 @@ def _read_signals(server: object) -> list[int]:
         return signals
     _replace_default_handlers()
     _ringkeep.begin_termination()
-    # The signal would not have ended process 1.
-    if os.getpid() != 1:
-        _thread.start_new_thread(_end_after_jobs, ())
+    _thread.start_new_thread(_end_after_jobs, ())
     return []
 
 
