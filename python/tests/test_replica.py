@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from textwrap import indent
 
 import pytest
 import ringkeep
@@ -137,17 +136,8 @@ async def lifespan(app):
 app = Starlette(lifespan=lifespan)
 """
 THREAD = "import threading\nthreading.Timer(600, print).start()"
-BEHIND_ITS_OWN_HANDLER = """
-import contextlib, ringkeep.aio, signal
-
-@contextlib.asynccontextmanager
-async def lifespan(app):
-    previous = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))
-    app.state.db = await ringkeep.aio.from_env("data")
-    yield
-
-app = Starlette(lifespan=lifespan)
-"""
+WRAP_HANDLER = "import signal; previous = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments)); "
+BEHIND_ITS_OWN_HANDLER = IN_LIFESPAN.replace("app.state.db", WRAP_HANDLER + "app.state.db")
 
 
 @pytest.mark.parametrize(
@@ -176,16 +166,15 @@ def wsgi(environ, start_response):
 """
 
 
-each_server = pytest.mark.parametrize(
-    "server",
-    ["uvicorn app:asgi --lifespan=off --port={}", "gunicorn app:wsgi -t0 --graceful-timeout=600 --no-control-socket -b127.0.0.1:{}"],
-    ids=["uvicorn", "gunicorn"],
+UVICORN = "uvicorn app:asgi --lifespan=off --port={}"
+GUNICORN = "gunicorn app:wsgi -t0 --graceful-timeout=600 --no-control-socket -b127.0.0.1:{}"
+
+
+@pytest.mark.parametrize(
+    ("server", "wrapper"), [(UVICORN, ""), (UVICORN, WRAP_HANDLER), (GUNICORN, "")], ids=["uvicorn", "behind_its_own_handler", "gunicorn"]
 )
-
-
-@each_server
-def test_a_server_that_waits_for_a_stream_hands_over_meanwhile(platform: Platform, server: str) -> None:
-    (platform.directory / "app.py").write_text(OPEN + STREAMS)
+def test_a_server_that_waits_for_a_stream_hands_over_meanwhile(platform: Platform, server: str, wrapper: str) -> None:
+    (platform.directory / "app.py").write_text(OPEN + STREAMS.replace("print(", wrapper + "print(", 1))
     port = free_port()
     process = platform.start("-m", *server.format(port).split())
     platform.until_logged(f"http://127.0.0.1:{port}")
@@ -243,7 +232,7 @@ def wsgi(environ, start_response):
 """
 
 
-@each_server
+@pytest.mark.parametrize("server", [UVICORN, GUNICORN], ids=["uvicorn", "gunicorn"])
 def test_an_idle_server_without_an_archive_refuses_a_first_open(platform: Platform, server: str) -> None:
     (platform.directory / "app.py").write_text(OPENS_AT_A_SIGNAL)
     port = free_port()
@@ -267,12 +256,9 @@ async def asgi(scope, receive, send):
 """
 
 
-WRAPS_THE_HANDLER = "import signal\nprevious = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))\n"
-
-
-@pytest.mark.parametrize("wrapper", ["", WRAPS_THE_HANDLER], ids=["plain", "behind_its_own_handler"])
+@pytest.mark.parametrize("wrapper", ["", WRAP_HANDLER], ids=["plain", "behind_its_own_handler"])
 def test_a_server_that_does_not_await_its_open_answers_with_503_until_then(platform: Platform, wrapper: str) -> None:
-    (platform.directory / "app.py").write_text(OPENS_IN_A_TASK.replace("        asgi.opening", indent(wrapper, " " * 8) + "        asgi.opening"))
+    (platform.directory / "app.py").write_text(OPENS_IN_A_TASK.replace("asgi.opening", wrapper + "asgi.opening"))
     port, seed = free_port(), f"127.0.0.1:{free_port()}"
     platform.start("-m", "uvicorn", "app:asgi", f"--port={port}", seeds=seed)
     platform.until_logged(f"http://127.0.0.1:{port}")
