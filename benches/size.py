@@ -76,14 +76,15 @@ class Ring:
         process.send_signal(how)
         process.wait()
 
-    def run(self, *arguments):
-        return subprocess.run([PROGRAM, *arguments, "--connect", self.uri], check=True, stdout=subprocess.PIPE).stdout
+    def run(self, *arguments, check=True):
+        return subprocess.run([PROGRAM, *arguments, "--connect", self.uri], check=check, stdout=subprocess.PIPE).stdout
 
     def wait(self):
         """Waits until all started nodes are members and healthy. Returns the seconds that this took."""
         began = time.monotonic()
         self.run("wait")
-        while len(json.loads(self.run("status", "--json"))["members"]) < len(self.nodes):
+        # The status can be `unavailable` while a node joins.
+        while len(json.loads(self.run("status", "--json", check=False))["members"]) < len(self.nodes):
             time.sleep(0.1)
         self.run("wait")
         return time.monotonic() - began
@@ -101,12 +102,16 @@ class Ring:
 
     def received(self, node, sender=None):
         """The bytes that have arrived on the open connections of a node, from all or from one other node."""
+        return self.received_by_connection(node, sender).total()
+
+    def received_by_connection(self, node, sender=None):
         sockets = subprocess.run(["ss", "-HtinpO"], check=True, capture_output=True, text=True).stdout.splitlines()
         own = [line for line in sockets if f"pid={self.nodes[node].pid}," in line]
         if sender is not None:
             theirs = {(*line.split()[3:5],) for line in sockets if f"pid={self.nodes[sender].pid}," in line}
             own = [line for line in own if (*line.split()[4:2:-1],) in theirs]
-        return sum(int(count) for line in own for count in re.findall(r"bytes_received:(\d+)", line))
+        counts = {(*line.split()[3:5],): int(count) for line in own for count in re.findall(r"bytes_received:(\d+)", line)}
+        return collections.Counter(counts)
 
     def io(self, field):
         return sum(self.proc(node, "io", field) for node in self.nodes)
@@ -239,13 +244,14 @@ def returns(ring, db):
 def pauses(ring, db):
     usual = rate(lambda: ring.received(2))
     node = ring.node_of(next(one.id for one in db.explain("{one}count").replicas if one.role == "owner"))
-    before, began, count = ring.received(node), time.monotonic(), 0
+    before, began, count = ring.received_by_connection(node), time.monotonic(), 0
     ring.nodes[node].send_signal(signal.SIGSTOP)
     while time.monotonic() < began + 10:
         count = db.incr("{one}count")
     ring.nodes[node].send_signal(signal.SIGCONT)
     ring.wait()
-    received = ring.received(node) - before
+    # The pause closes some connections, whose earlier traffic must not be subtracted.
+    received = (ring.received_by_connection(node) - before).total()
     return f"{count} increments, received {received / MB:.1f} MB in all", received <= 2 * usual * 15
 
 
