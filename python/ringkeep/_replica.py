@@ -224,6 +224,7 @@ def _read_signals(server: object) -> list[int]:
         return signals
     _replace_default_handlers()
     _ringkeep.begin_termination()
+    _ringkeep.start_watchdog()
     _thread.start_new_thread(_end_after_jobs, ())
     return []
 
@@ -287,6 +288,10 @@ def _terminate(_number: int, _frame: FrameType | None) -> None:
     if _exit.is_ending or _phase is _Phase.FINISHING_JOBS:
         return
     has_workers = _ringkeep.begin_termination()
+    # If a handler of the application has called this one, it may have begun a longer drain.
+    has_deadline = signal.getsignal(signal.SIGTERM) is _terminate
+    if has_deadline:
+        _ringkeep.start_watchdog()
     if not threading.main_thread().is_alive():
         # Python waits for the other threads, and allows no new one.
         _await_jobs()
@@ -295,8 +300,7 @@ def _terminate(_number: int, _frame: FrameType | None) -> None:
         _phase = _Phase.FINISHING_JOBS
         _thread.start_new_thread(_terminate_after_jobs, ())
         return
-    # If a handler of the application has called this one, it may have begun a longer drain.
-    if signal.getsignal(signal.SIGTERM) is _terminate:
+    if has_deadline:
         # `Thread.start` waits, which the hub of gevent cannot do.
         _thread.start_new_thread(_end_after_unwinding, ())
     raise SystemExit(_TERMINATED)

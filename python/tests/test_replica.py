@@ -153,6 +153,18 @@ def test_plain_uvicorn_hands_over(platform: Platform, app: str, workers: int, ex
     platform.assert_hands_over(process, exit_code)
 
 
+@pytest.mark.parametrize("app", [AT_IMPORT, IN_LIFESPAN], ids=["at_import", "in_lifespan"])
+@pytest.mark.parametrize("moment", ["before_the_close", "after_it"])
+def test_native_code_cannot_hold_the_process_after_uvicorn(platform: Platform, app: str, moment: str) -> None:
+    hook = "import atexit, ctypes\natexit.register(ctypes.PyDLL(None).sleep, 600)\n"
+    app = f"from starlette.applications import Starlette\n{app}\n"
+    # The last hook runs first.
+    (platform.directory / "app.py").write_text(app + hook if moment == "before_the_close" else hook + app)
+    process = platform.start("-m", "uvicorn", "app:app", f"--port={free_port()}")
+    platform.until_logged("Application startup complete")
+    platform.assert_hands_over(process, 143)
+
+
 STREAMS = """
 import asyncio
 

@@ -21,7 +21,12 @@ const SIGTERM_PATIENCE: Duration = Duration::from_millis(3_750);
 /// After its last job, Python first gives the process this time to end by itself.
 const RETURN_TIME: Duration = Duration::from_secs(2);
 
+/// The time between two looks at `HAS_CLOSED`.
+const CLOSE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Whether `close_all` has begun, and whether it has ended.
 static EXITING: AtomicBool = AtomicBool::new(false);
+static HAS_CLOSED: AtomicBool = AtomicBool::new(false);
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 static NEXT: AtomicU64 = AtomicU64::new(0);
 // Locked only while the GIL is held, and never across a release of it. So a fork always finds it unlocked.
@@ -108,20 +113,37 @@ pub(crate) fn are_workers_finishing() -> bool {
 /// main thread, between two instructions. That thread may be in a long native call.
 #[pyfunction]
 pub(crate) fn watch_sigterm() -> PyResult<()> {
-    /// Needs no GIL, which the main thread may hold.
-    fn end_unless_python_does() {
-        std::thread::park_timeout(SIGTERM_PATIENCE);
-        if workers::were_stopped() {
-            workers::wait();
-            std::thread::park_timeout(RETURN_TIME + SIGTERM_PATIENCE);
-        }
-        if check().is_ok() {
-            ringkeep_surface::exit::terminate();
-        }
-    }
     Ok(ringkeep_platform::sigterm::follow_handler(
         end_unless_python_does,
     )?)
+}
+
+/// The same for a SIGTERM that has come already. `watch_sigterm` misses it if a server has had its own handler meanwhile.
+#[pyfunction]
+pub(crate) fn start_watchdog() -> PyResult<()> {
+    let thread = std::thread::Builder::new().name("ringkeep-sigterm".to_owned());
+    thread.spawn(|| {
+        ringkeep_platform::signal::leave_to_application();
+        end_unless_python_does();
+    })?;
+    Ok(())
+}
+
+/// Needs no GIL, which another thread may hold.
+fn end_unless_python_does() {
+    std::thread::park_timeout(SIGTERM_PATIENCE);
+    if workers::were_stopped() {
+        workers::wait();
+        std::thread::park_timeout(RETURN_TIME + SIGTERM_PATIENCE);
+    }
+    if EXITING.load(Ordering::Acquire) {
+        while !HAS_CLOSED.load(Ordering::Acquire) {
+            std::thread::park_timeout(CLOSE_INTERVAL);
+        }
+        // For the remaining functions of `atexit`.
+        std::thread::park_timeout(SIGTERM_PATIENCE);
+    }
+    ringkeep_surface::exit::terminate();
 }
 
 /// Hands over at SIGTERM without a handler in Python, which only the main thread can install.
@@ -170,6 +192,7 @@ pub(crate) fn close_all(py: Python<'_>) -> bool {
             std::thread::park_timeout(Duration::from_millis(1));
         }
         drop(open);
+        HAS_CLOSED.store(true, Ordering::Release);
         is_saved
     })
 }

@@ -58,7 +58,7 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::exit::{
         are_workers_finishing, begin_termination, close_all, close_at_sigterm, fail_exit,
-        has_unsaved_nodes, stop_workers, watch_sigterm,
+        has_unsaved_nodes, start_watchdog, stop_workers, watch_sigterm,
     };
     #[pymodule_export]
     use crate::feed::Feed;
