@@ -70,7 +70,7 @@ function listensOnLinux() {
 function handOver() {
   // The function of `logTo` cannot run any more, so a failure goes to standard error.
   native.logEnd()
-  if (!native.closeSaving()) process.exitCode ||= 1
+  if (!native.closeSaving()) process.exitCode = 1
 }
 
 async function terminate(signal) {

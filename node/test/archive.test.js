@@ -91,13 +91,16 @@ async function signalWorker (t, signal, code) {
 test('sigterm_archives_the_store_of_a_worker_thread', onUnix, (t) => signalWorker(t, 'SIGTERM', 143))
 test('sigint_archives_the_store_of_a_worker_thread', onUnix, (t) => signalWorker(t, 'SIGINT', 130))
 
-test('a_close_that_fails_at_the_exit_changes_the_exit_code', onUnix, (t) => {
+function failAtTheExit(t, end) {
   const script = `start().then((db) => {
       require('node:fs').renameSync('archive', 'moved')
       require('node:fs').writeFileSync('archive', '')
       return db.put('last', 'value')
-    })`
+    }).then(() => { ${end} })`
   const { status, stderr } = run(t, script, 2_000)
   assert.equal(status, 1, stderr)
   assert.match(stderr, /without archiving/)
-})
+}
+
+test('a_close_that_fails_at_the_exit_changes_the_exit_code', onUnix, (t) => failAtTheExit(t, ''))
+test('a_close_that_fails_at_sigterm_changes_the_exit_code', onUnix, (t) => failAtTheExit(t, 'setInterval(() => {}, 1000); process.kill(process.pid)'))

@@ -220,6 +220,9 @@ def _read_signals(server: object) -> list[int]:
     signals: list[int] = vars(server).setdefault(_SIGNAL_LIST, [])
     if _has_foreign_handler():
         _caught_signals = signals
+    # uvicorn has restored only the Python half of our handler.
+    if signal.getsignal(signal.SIGTERM) is _terminate:
+        _ringkeep.watch_sigterm()
     if signal.SIG_DFL not in map(signal.getsignal, signals):
         return signals
     _replace_default_handlers()
@@ -260,6 +263,9 @@ def _is_stopping() -> bool:
     # With `--preload`, this is the main process of gunicorn. With `--reuse-port`, it never has listeners.
     if getattr(server, "WORKERS", None):
         return any(frame.f_code is server.stop.__code__ for frame in _frames()) if server.cfg.reuse_port else not server.LISTENERS
+    # An application may set `should_exit` and go on. But if it overrides the handler, no other sign may be left.
+    if _is_uvicorn(server) and server.handle_exit.__module__ == "uvicorn.server":
+        return bool(vars(server).get(_SIGNAL_LIST))
     return getattr(server, "should_exit", False) or not getattr(server, "alive", True)
 
 
@@ -285,13 +291,13 @@ def _sockets(process: int) -> set[str]:
 
 def _terminate(_number: int, _frame: FrameType | None) -> None:
     global _phase
-    if _exit.is_ending or _phase is _Phase.FINISHING_JOBS:
-        return
-    has_workers = _ringkeep.begin_termination()
     # If a handler of the application has called this one, it may have begun a longer drain.
     has_deadline = signal.getsignal(signal.SIGTERM) is _terminate
     if has_deadline:
         _ringkeep.start_watchdog()
+    if _exit.is_ending or _phase is _Phase.FINISHING_JOBS:
+        return
+    has_workers = _ringkeep.begin_termination()
     if not threading.main_thread().is_alive():
         # Python waits for the other threads, and allows no new one.
         _await_jobs()
@@ -312,9 +318,9 @@ def _terminate_after_jobs() -> None:
     time.sleep(_RETURN_TIME)
     _phase = _Phase.EXITING
     if _exit.is_ending:
-        return
+        _end_now()
     # asyncio resets the handler when it closes a loop.
-    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+    elif signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
         _end_after_unwinding()
     elif sys.platform == "win32":
         _thread.interrupt_main(signal.SIGTERM)

@@ -509,7 +509,7 @@ class Task:
         """Description of the current step, for people."""
         return self._native.detail
 
-    async def wait(self, timeout: float | None = None) -> None:
+    async def wait(self, timeout: Seconds | None = None) -> None:
         """Waits until the task has ended, at most `timeout` seconds. Raises the task's error if it failed."""
         return await settled(self._native.wait(timeout))
 
@@ -571,11 +571,11 @@ class Store(Bucket[bytes]):
         """Returns all counters and gauges by name."""
         return self._store.metrics()
 
-    async def ready(self, timeout: float | None = None) -> None:
+    async def ready(self, timeout: Seconds | None = None) -> None:
         """Waits until the store can serve operations, at most `timeout` seconds, by default a minute."""
         return await settled(self._store.ready(timeout))
 
-    async def close(self, timeout: float | None = None) -> None:
+    async def close(self, timeout: Seconds | None = None) -> None:
         """Closes the store. Waits at most `timeout` seconds for running jobs and operations. Idempotent."""
         outcome = self._store.close(timeout)
         try:

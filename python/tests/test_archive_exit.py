@@ -94,6 +94,12 @@ os.rename("archive", "moved")
 open("archive", "w").close()
 db.put("last", "value")
 """
+AWAIT_PARENT = "while kill -0 $PPID; do sleep 1; done"
+HOLD_THE_GIL_AFTER_THE_CLOSE = """
+import atexit, ctypes
+atexit.register(ctypes.PyDLL(None).sleep, 600)
+atexit.register(ringkeep._exit.end)
+"""
 
 
 def run(directory: Path, main: str, close_ms: int) -> subprocess.CompletedProcess[str]:
@@ -271,9 +277,18 @@ def test_the_pool_of_gevent_gets_no_log_thread_that_would_hold_up_the_exit(tmp_p
     assert ended.returncode == 1 and "call it in the main thread" in ended.stderr, ended.stderr
 
 
-@pytest.mark.parametrize("end", ["", "threading.Timer(600, print).start()\nwrite_and_terminate()"], ids=["normal", "forced"])
-def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path, end: str) -> None:
-    ended = run(tmp_path, WITHOUT_ITS_ARCHIVE + end, close_ms=2_000)
+@pytest.mark.parametrize(
+    "main",
+    [
+        WITHOUT_ITS_ARCHIVE,
+        WITHOUT_ITS_ARCHIVE + "threading.Timer(600, print).start()\nwrite_and_terminate()",
+        WITHOUT_ITS_ARCHIVE + "import ctypes\nctypes.PyDLL(None).system(b'kill $PPID; exec >&- 2>&-; " + AWAIT_PARENT + "')",
+        WITHOUT_ITS_ARCHIVE + HOLD_THE_GIL_AFTER_THE_CLOSE + "write_and_terminate()",
+    ],
+    ids=["normal", "forced", "in_native_code", "in_native_code_after_the_close"],
+)
+def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path, main: str) -> None:
+    ended = run(tmp_path, main, close_ms=2_000)
     assert ended.returncode == 1 and "without archiving" in ended.stderr, ended.stderr
 
 

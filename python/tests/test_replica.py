@@ -165,6 +165,40 @@ def test_native_code_cannot_hold_the_process_after_uvicorn(platform: Platform, a
     platform.assert_hands_over(process, 143)
 
 
+def test_sigterm_ends_a_process_that_hangs_after_ctrl_c_has_ended_uvicorn(platform: Platform) -> None:
+    hook = "import atexit, ctypes\natexit.register(ctypes.PyDLL(None).system, b'echo hanging; while kill -0 $PPID 2>&-; do sleep 1; done')\n"
+    (platform.directory / "app.py").write_text(hook + "from starlette.applications import Starlette\n" + AT_IMPORT)
+    process = platform.start("-m", "uvicorn", "app:app", f"--port={free_port()}")
+    platform.until_logged("Application startup complete")
+    process.send_signal(signal.SIGINT)
+    platform.until_logged("hanging")
+    process.terminate()
+    assert process.wait(TIMEOUT) == 143, platform.log()
+
+
+STOPS_ITS_SERVER = """
+import asyncio, contextlib, uvicorn
+from starlette.applications import Starlette
+
+@contextlib.asynccontextmanager
+async def lifespan(app):
+    asyncio.get_running_loop().call_later(1, setattr, server, "should_exit", True)
+    yield
+    # Long enough for the thread that watches the server.
+    await asyncio.sleep(2)
+
+server = uvicorn.Server(uvicorn.Config(Starlette(lifespan=lifespan), port=0))
+server.run()
+db.queue("jobs").push("a later job")
+db.queue("jobs").work(lambda job: print("has worked"), wait=1)
+"""
+
+
+def test_a_server_that_ends_without_a_signal_stops_no_worker(platform: Platform) -> None:
+    assert platform.start("-c", "import uvicorn\n" + OPEN + STOPS_ITS_SERVER).wait(TIMEOUT) == 0, platform.log()
+    assert "has worked" in platform.log()
+
+
 STREAMS = """
 import asyncio
 

@@ -2,7 +2,7 @@
 //! request the GIL, because Python would then terminate that thread inside native code.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -27,6 +27,8 @@ const CLOSE_INTERVAL: Duration = Duration::from_millis(250);
 /// Whether `close_all` has begun, and whether it has ended.
 static EXITING: AtomicBool = AtomicBool::new(false);
 static HAS_CLOSED: AtomicBool = AtomicBool::new(false);
+/// The process in which `end_unless_python_does` runs. A forked child does not inherit its thread.
+static WATCHED_PROCESS: AtomicU32 = AtomicU32::new(0);
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 static NEXT: AtomicU64 = AtomicU64::new(0);
 // Locked only while the GIL is held, and never across a release of it. So a fork always finds it unlocked.
@@ -131,6 +133,10 @@ pub(crate) fn start_watchdog() -> PyResult<()> {
 
 /// Needs no GIL, which another thread may hold.
 fn end_unless_python_does() {
+    let process = std::process::id();
+    if WATCHED_PROCESS.swap(process, Ordering::AcqRel) == process {
+        return;
+    }
     std::thread::park_timeout(SIGTERM_PATIENCE);
     if workers::were_stopped() {
         workers::wait();

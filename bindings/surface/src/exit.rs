@@ -1,9 +1,10 @@
 //! Closes nodes when the process ends, so that they hand over or archive their data. This includes
 //! nodes that were dropped and are still closing. A forked child never closes those of its parent.
 
-use std::sync::Arc;
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::generations::Generations;
@@ -26,6 +27,8 @@ const DRAIN_TIME: Duration = Duration::from_secs(1);
 const LEAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a success. A process that takes the node over joins again, and must leave during its probation.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(3);
+/// How long the last message may take. Nobody may be reading the stream.
+const REPORT_TIME: Duration = Duration::from_secs(1);
 
 /// The time for running jobs after SIGTERM, if no node has data to save. Most platforms kill a process after 30 s.
 const JOB_TIME: Duration = Duration::from_secs(25);
@@ -117,6 +120,8 @@ type Nodes = Mutex<Vec<Remembered>>;
 static NODES: Generations<Nodes> = Generations::new();
 static IS_TERMINATING: AtomicBool = AtomicBool::new(false);
 static HAS_EXIT_HOOK: AtomicBool = AtomicBool::new(false);
+/// Why an archive lacks writes of this process. Only the first of several closes learns that.
+static FAILURE: OnceLock<String> = OnceLock::new();
 
 /// For C, and for hosts that skip the exit hooks of their language, such as the main process of uWSGI.
 extern "C" fn close_at_exit() {
@@ -220,7 +225,7 @@ pub(crate) fn forget(scope: &Arc<Scope>) {
 }
 
 /// Closes all remembered nodes of this process at once, and waits for them. Returns whether all with an archive have
-/// succeeded. The calling thread polls nothing: in `atexit`, its thread-local values are gone.
+/// succeeded, also in earlier calls. The calling thread polls nothing: in `atexit`, its thread-local values are gone.
 #[must_use]
 pub fn close_saving() -> bool {
     let (closing, closed) = channel::<()>();
@@ -253,16 +258,22 @@ pub fn close_saving() -> bool {
         let closing = closing.clone();
         let unsaved = Arc::clone(&unsaved);
         node.scope.handle().clone().spawn(async move {
-            if node.close().await.is_ok() {
-                unsaved.fetch_sub(archives, Ordering::AcqRel);
+            if let Err(error) = node.close().await
+                && archives > 0
+            {
+                FAILURE.get_or_init(|| error.to_string());
             }
+            unsaved.fetch_sub(archives, Ordering::AcqRel);
             drop(closing);
         });
     }
     drop(closing);
     // Ends when the last sender is dropped.
     let _ended = closed.recv_timeout(longest + CLOSE_MARGIN);
-    unsaved.load(Ordering::Acquire) == 0
+    if unsaved.load(Ordering::Acquire) > 0 {
+        FAILURE.get_or_init(|| "the close has not ended in time".to_owned());
+    }
+    FAILURE.get().is_none()
 }
 
 /// Lets SIGTERM and SIGINT close the nodes before they end the process, unless the application handles them. This is for
@@ -274,10 +285,26 @@ pub fn close_at_sigterm() -> Result<()> {
     sigterm::replace_default(terminate).map_err(|error| Error::io("a thread for SIGTERM", error))
 }
 
-/// Waits for running jobs, closes the nodes, and ends the process as if by the signal.
+/// Waits for running jobs, closes the nodes, and ends the process as if by the signal. If an archive lacks writes, it
+/// exits with 1.
 pub fn terminate() {
     begin_termination();
     workers::wait();
-    let _logged = close_saving();
-    sigterm::exit()
+    if close_saving() {
+        sigterm::exit()
+    }
+    report_failure();
+    sigterm::exit_with(1)
+}
+
+/// Writes to standard error, because the log needs the interpreter, which may be stuck.
+fn report_failure() {
+    let cause = FAILURE.get().map_or("", String::as_str);
+    let line = format!("ERROR ringkeep: the process ends, but its archive lacks writes: {cause}\n");
+    let (writing, written) = channel::<()>();
+    let _at_worst_silent = std::thread::Builder::new().spawn(move || {
+        let _nobody_else_to_tell = std::io::stderr().write_all(line.as_bytes());
+        drop(writing);
+    });
+    let _ended = written.recv_timeout(REPORT_TIME);
 }

@@ -103,10 +103,10 @@ impl Administration {
                     self.advance_part(member, part, &start, round).await?;
                 }
             }
+            progress.set(parts.progress(), parts.describe(achieved));
             if parts.by_member.values().all(|part| part.done) {
                 return Ok(());
             }
-            progress.set(parts.progress(), parts.describe(achieved));
             self.env.sleep(round.remaining()).await;
         }
     }

@@ -155,6 +155,11 @@ pub fn exit() -> ! {
         // Process 1 outlasts that.
         std::thread::park_timeout(WATCH_INTERVAL);
     }
+    exit_with(128 + number)
+}
+
+/// Ends the process at once, without its exit hooks.
+pub fn exit_with(code: i32) -> ! {
     // SAFETY: this ends the process, and runs none of its code.
-    unsafe { libc::_exit(128 + number) }
+    unsafe { libc::_exit(code) }
 }

@@ -17,5 +17,10 @@ pub fn at_exit(_hook: extern "C" fn()) {}
 
 /// Ends the process with the code with which a Unix shell reports SIGTERM.
 pub fn exit() -> ! {
-    std::process::exit(143)
+    exit_with(143)
+}
+
+/// Ends the process.
+pub fn exit_with(code: i32) -> ! {
+    std::process::exit(code)
 }
