@@ -197,7 +197,8 @@ fn the_pages_for_users_have_at_most_30_000_words() {
             .take(2)
             .any(|name| others.iter().any(|other| name == *other))
     });
-    pages.extend(["python/README.md", "node/README.md"].map(|page| top().join(page)));
+    let folders = ["python", "node", "examples/chat"];
+    pages.extend(folders.map(|folder| top().join(folder).join("README.md")));
     let mut words = 0;
     for page in pages {
         let text = std::fs::read_to_string(page).expect("a document can be read");
