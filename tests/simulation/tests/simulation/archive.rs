@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ringkeep::{BucketSettings, Replicas, Settings};
 use ringkeep_archive::Head;
+use ringkeep_base::pause_switch::PauseSwitch;
 
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
 use ringkeep_simulation::journal::{HOT_WHEEL, Load, Reach, STRONG};
@@ -130,6 +131,25 @@ fn a_kill_of_all_loses_at_most_the_reported_lag() {
             app.require(is_in_time, &format!("a wait of 20 s: {waited:?}"))
                 .await;
         }
+    });
+}
+
+/// With seed 1000, all members were killed 22 s after such a pause, and the new ones needed an operator.
+#[test]
+fn a_paused_archiver_catches_up_as_soon_as_it_wakes() {
+    with_three(async |app| {
+        let before_ms = app.head().await.eventual_ms;
+        app.await_head("an eventual pass", &|head| head.eventual_ms > before_ms)
+            .await;
+        let switches = Vec::from_iter(app.running().into_iter().map(|one| app.pause_switch(one)));
+        switches.iter().for_each(PauseSwitch::begin);
+        app.env.sleep(SECOND * 120).await;
+        switches.iter().for_each(PauseSwitch::end);
+        let woke_ms = app.stopwatch.elapsed_ms();
+        app.env.sleep(SECOND * 12).await;
+        let reach = app.reported_reach().await;
+        app.require(reach.eventual_ms >= woke_ms, "a pass since the pause")
+            .await;
     });
 }
 
