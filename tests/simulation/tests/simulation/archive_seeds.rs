@@ -77,9 +77,23 @@ async fn close_all(app: &Deployment) {
     }
 }
 
+/// Waits until the archive has caught up after the last fault. A loss of over a minute needs an operator.
+async fn allow_loss_of_small_lag(app: &Deployment) {
+    let deadline = app.env.deadline(SECOND * 60);
+    loop {
+        let reach = app.reported_reach().await;
+        if app.stopwatch.elapsed_ms() - reach.strong_ms.min(reach.eventual_ms) < 60_000 {
+            return app.journal.allow_loss(app.span().await, reach);
+        }
+        app.require(!deadline.passed(), "the archive catches up")
+            .await;
+        app.env.sleep(SECOND).await;
+    }
+}
+
 /// Kills all replicas but this many.
 async fn kill_all_but(app: &Deployment, survivors: usize) {
-    app.allow_loss_of_lag().await;
+    allow_loss_of_small_lag(app).await;
     let mut lost = app.running();
     for _ in 0..survivors {
         lost.remove(index_below(app, lost.len()));
@@ -135,7 +149,7 @@ async fn disturb(app: &Deployment, step: Step) {
 /// that they acknowledge meanwhile must be served or set aside.
 async fn lose_contact(app: &Deployment) {
     let span = app.span().await;
-    app.allow_loss_of_lag().await;
+    allow_loss_of_small_lag(app).await;
     let began_ms = app.stopwatch.elapsed_ms();
     let mut hit = app.running();
     hit.remove(index_below(app, hit.len()));
@@ -260,7 +274,7 @@ fn a_former_member_creates_a_cluster_if_the_one_that_has_admitted_it_dies() {
             };
             app.split_off(&[3]);
             until(&|| members() == 3).await;
-            app.allow_loss_of_lag().await;
+            allow_loss_of_small_lag(app).await;
             app.slow_down_bucket(3, SECOND);
             app.network.heal_all();
             until(&|| members() == 4).await;
