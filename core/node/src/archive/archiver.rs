@@ -515,11 +515,14 @@ impl Archiver {
                 Kind::Strong => 1,
                 Kind::Eventual => EVENTUAL_INTERVALS,
             };
+            // A pause of the process counts as only one tick.
+            let overdue = self.core.env.deadline(self.writer.interval() * ticks);
             for _ in 0..ticks {
                 let is_demanded = demands.wait(|now| (*now > demand).then_some(()));
                 // A new owner knows its changes only from its first poll on.
                 if next_tick.limit(is_demanded).await.is_ok()
                     || self.writer.topology()?.epoch != epoch
+                    || overdue.passed()
                 {
                     break;
                 }

@@ -274,7 +274,7 @@ fn a_former_member_creates_a_cluster_if_the_one_that_has_admitted_it_dies() {
             };
             app.split_off(&[3]);
             until(&|| members() == 3).await;
-            allow_loss_of_small_lag(app).await;
+            app.allow_loss_of_lag().await;
             app.slow_down_bucket(3, SECOND);
             app.network.heal_all();
             until(&|| members() == 4).await;
