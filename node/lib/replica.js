@@ -79,9 +79,9 @@ async function terminate(signal) {
   for (const node of replicas) node.unref()
   if (native.wereWorkersStopped()) delayExit(awaitJobs)
   if (hasOwnHandler(signal)) return warnIfSurviving(signal)
-  await Promise.all([stopWorkers(signal), awaitJobs()])
+  const [codes] = await Promise.all([stopWorkers(signal), awaitJobs()])
   if (native.wereWorkersStopped()) await sleep(RETURN_TIME, undefined, { ref: false })
-  process.exit(128 + constants.signals[signal])
+  process.exit(codes.includes(1) ? 1 : 128 + constants.signals[signal])
 }
 
 /** Nobody can tell whether a handler of the application will end the process. */
@@ -106,7 +106,7 @@ function hasOwnHandler(signal) {
   return process.listeners(signal).filter((listener) => !listener[MARK]).length > passive
 }
 
-/** Ends the workers of the module `cluster`. In a container, they would be killed with their primary. */
+/** Ends the workers of the module `cluster`, and returns their exit codes. In a container, they would be killed with their primary. */
 function stopWorkers(signal) {
   const cluster = require('node:cluster')
   // Such listeners usually start a new worker.

@@ -91,8 +91,8 @@ async function signalWorker (t, signal, code) {
 test('sigterm_archives_the_store_of_a_worker_thread', onUnix, (t) => signalWorker(t, 'SIGTERM', 143))
 test('sigint_archives_the_store_of_a_worker_thread', onUnix, (t) => signalWorker(t, 'SIGINT', 130))
 
-function failAtTheExit(t, end) {
-  const script = `start().then((db) => {
+function failAtTheExit(t, end, condition = '') {
+  const script = `${condition} start().then((db) => {
       require('node:fs').renameSync('archive', 'moved')
       require('node:fs').writeFileSync('archive', '')
       return db.put('last', 'value')
@@ -103,4 +103,14 @@ function failAtTheExit(t, end) {
 }
 
 test('a_close_that_fails_at_the_exit_changes_the_exit_code', onUnix, (t) => failAtTheExit(t, ''))
-test('a_close_that_fails_at_sigterm_changes_the_exit_code', onUnix, (t) => failAtTheExit(t, 'setInterval(() => {}, 1000); process.kill(process.pid)'))
+const terminate = (id) => `setInterval(() => {}, 1000); process.kill(${id})`
+test('a_close_that_fails_at_sigterm_changes_the_exit_code', onUnix, (t) => failAtTheExit(t, terminate('process.pid')))
+
+test('a_close_that_fails_in_a_worker_thread_changes_the_exit_code', onUnix, (t) => {
+  failAtTheExit(t, '', `const { Worker, isMainThread } = require('node:worker_threads'); if (isMainThread) new Worker(__filename); else`)
+})
+
+test('a_close_that_fails_in_a_worker_of_a_cluster_changes_the_exit_code_of_its_primary', onUnix, (t) => {
+  const load = `require(${JSON.stringify(path.join(__dirname, '..'))})`
+  failAtTheExit(t, terminate('process.ppid'), `${load}; const cluster = require('node:cluster'); if (cluster.isPrimary) cluster.fork(); else`)
+})

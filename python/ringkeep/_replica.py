@@ -168,7 +168,7 @@ def _close_and_exit(status: int) -> NoReturn:
             with contextlib.suppress(ValueError):
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
             if not _exit.end():
-                status = status or 1
+                status = 1
     finally:
         _exit_at_once(status)
 
@@ -264,8 +264,8 @@ def _is_stopping() -> bool:
     if getattr(server, "WORKERS", None):
         return any(frame.f_code is server.stop.__code__ for frame in _frames()) if server.cfg.reuse_port else not server.LISTENERS
     # An application may set `should_exit` and go on. But if it overrides the handler, no other sign may be left.
-    if _is_uvicorn(server) and server.handle_exit.__module__ == "uvicorn.server":
-        return bool(vars(server).get(_SIGNAL_LIST))
+    if getattr(signal.getsignal(signal.SIGTERM), "__globals__", {}).get("__name__") == "uvicorn.server":
+        return bool(getattr(server, "__dict__", {}).get(_SIGNAL_LIST))
     return getattr(server, "should_exit", False) or not getattr(server, "alive", True)
 
 

@@ -284,8 +284,9 @@ def test_the_pool_of_gevent_gets_no_log_thread_that_would_hold_up_the_exit(tmp_p
         WITHOUT_ITS_ARCHIVE + "threading.Timer(600, print).start()\nwrite_and_terminate()",
         WITHOUT_ITS_ARCHIVE + "import ctypes\nctypes.PyDLL(None).system(b'kill $PPID; exec >&- 2>&-; " + AWAIT_PARENT + "')",
         WITHOUT_ITS_ARCHIVE + HOLD_THE_GIL_AFTER_THE_CLOSE + "write_and_terminate()",
+        WITHOUT_ITS_ARCHIVE + "del db\ntime.sleep(4)",
     ],
-    ids=["normal", "forced", "in_native_code", "in_native_code_after_the_close"],
+    ids=["normal", "forced", "in_native_code", "in_native_code_after_the_close", "dropped"],
 )
 def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path, main: str) -> None:
     ended = run(tmp_path, main, close_ms=2_000)

@@ -214,10 +214,16 @@ def wsgi(environ, start_response):
 
 UVICORN = "uvicorn app:asgi --lifespan=off --port={}"
 GUNICORN = "gunicorn app:wsgi -t0 --graceful-timeout=600 --no-control-socket -b127.0.0.1:{}"
+OWN_METHOD = (
+    "import signal, types; server = signal.getsignal(signal.SIGTERM).__self__; "
+    "signal.signal(signal.SIGTERM, types.MethodType(lambda self, *_: setattr(self, 'should_exit', True), server)); "
+)
 
 
 @pytest.mark.parametrize(
-    ("server", "wrapper"), [(UVICORN, ""), (UVICORN, WRAP_HANDLER), (GUNICORN, "")], ids=["uvicorn", "behind_its_own_handler", "gunicorn"]
+    ("server", "wrapper"),
+    [(UVICORN, ""), (UVICORN, WRAP_HANDLER), (UVICORN, OWN_METHOD), (GUNICORN, "")],
+    ids=["uvicorn", "behind_its_own_handler", "with_its_own_method", "gunicorn"],
 )
 def test_a_server_that_waits_for_a_stream_hands_over_meanwhile(platform: Platform, server: str, wrapper: str) -> None:
     (platform.directory / "app.py").write_text(OPEN + STREAMS.replace("print(", wrapper + "print(", 1))

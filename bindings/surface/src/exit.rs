@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use crate::generations::Generations;
@@ -217,6 +217,15 @@ fn is_terminating() -> bool {
     IS_TERMINATING.load(Ordering::Acquire)
 }
 
+/// Takes the result of a close that has no caller. If an archive lacks writes, the exit code will say so.
+pub(crate) fn note_close(store: &Store, closed: Result<()>) {
+    if let Err(error) = closed
+        && driver_of(store).settings().archive.is_some()
+    {
+        FAILURE.get_or_init(|| error.to_string());
+    }
+}
+
 /// Forgets a store that has closed.
 pub(crate) fn forget(scope: &Arc<Scope>) {
     if let Some(nodes) = NODES.get() {
@@ -258,11 +267,8 @@ pub fn close_saving() -> bool {
         let closing = closing.clone();
         let unsaved = Arc::clone(&unsaved);
         node.scope.handle().clone().spawn(async move {
-            if let Err(error) = node.close().await
-                && archives > 0
-            {
-                FAILURE.get_or_init(|| error.to_string());
-            }
+            let store = node.store.clone();
+            note_close(&store, node.close().await);
             unsaved.fetch_sub(archives, Ordering::AcqRel);
             drop(closing);
         });
@@ -283,6 +289,17 @@ pub fn close_saving() -> bool {
 /// `Io` if no thread can start.
 pub fn close_at_sigterm() -> Result<()> {
     sigterm::replace_default(terminate).map_err(|error| Error::io("a thread for SIGTERM", error))
+}
+
+/// Lets the process exit with 1 if an archive lacks writes. This is for threads in which the language cannot.
+pub fn fail_exit_unless_saved() {
+    static HOOK: Once = Once::new();
+    extern "C" fn check() {
+        if matches!(std::panic::catch_unwind(close_saving), Ok(false)) {
+            sigterm::exit_with(1);
+        }
+    }
+    HOOK.call_once(|| sigterm::at_exit(check));
 }
 
 /// Waits for running jobs, closes the nodes, and ends the process as if by the signal. If an archive lacks writes, it

@@ -89,8 +89,7 @@ impl Drop for Inner {
         self.scope.begin_close();
         let scope = Arc::clone(&self.scope);
         self.scope.handle().spawn(async move {
-            // The caller dropped the store without closing it, so nobody can receive the error.
-            let _ignored = opened.store().close(None).await;
+            exit::note_close(opened.store(), opened.store().close(None).await);
             exit::forget(&scope);
             scope.end().await;
         });
