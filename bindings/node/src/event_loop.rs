@@ -82,8 +82,7 @@ impl Shared {
         let nodes = std::mem::take(&mut self.state.lock().nodes);
         for node in nodes.into_iter().filter(|node| !node.is_closed()) {
             let timeout = (!node.saves_at_close()).then_some(EXIT_CLOSE_TIMEOUT);
-            // No caller is left to receive an error.
-            let _ignored = node.close(timeout).wait(|| Ok(()));
+            node.note_close(node.close(timeout).wait(|| Ok(())));
         }
     }
 }

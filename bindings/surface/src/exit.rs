@@ -217,7 +217,7 @@ fn is_terminating() -> bool {
     IS_TERMINATING.load(Ordering::Acquire)
 }
 
-/// Takes the result of a close that has no caller. If an archive lacks writes, the exit code will say so.
+/// See [`StoreHandle::note_close`](crate::StoreHandle::note_close).
 pub(crate) fn note_close(store: &Store, closed: Result<()>) {
     if let Err(error) = closed
         && driver_of(store).settings().archive.is_some()

@@ -435,6 +435,13 @@ impl StoreHandle {
         })
     }
 
+    /// Takes the result of a close that has no caller. If an archive lacks writes, the exit code will say so.
+    pub fn note_close(&self, closed: Result<()>) {
+        if let Ok(store) = self.0.store() {
+            exit::note_close(store, closed);
+        }
+    }
+
     /// Runs the remaining callbacks and stops the library's callback thread. Call it after `close`.
     pub fn end_delivery(&self) {
         if !self.0.scope.is_forked() {
