@@ -293,6 +293,34 @@ def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path, ma
     assert ended.returncode == 1 and "without archiving" in ended.stderr, ended.stderr
 
 
+AFTER_A_FAILED_CLOSE = """
+import logging
+class Handler(logging.Handler):
+    def emit(self, record): failed.set()
+failed = threading.Event()
+logging.getLogger("ringkeep").addHandler(Handler(logging.ERROR))
+del db
+failed.wait()
+# The close ends soon after its message.
+time.sleep(1)
+"""
+IN_A_NEW_CHILD = """
+if not os.fork(): sys.exit(0)
+os.execvp("sh", ["sh", "-c", f"exit {os.waitstatus_to_exitcode(os.wait()[1])}"])
+"""
+REOPENED = """
+os.remove("archive")
+os.rename("moved", "archive")
+start()
+"""
+
+
+@pytest.mark.parametrize("end", [IN_A_NEW_CHILD, REOPENED], ids=["in_a_new_child", "reopened"])
+def test_a_failed_close_counts_only_while_this_process_has_writes_to_upload(tmp_path: Path, end: str) -> None:
+    ended = run(tmp_path, WITHOUT_ITS_ARCHIVE + AFTER_A_FAILED_CLOSE + end, close_ms=10_000)
+    assert ended.returncode == 0, ended.stderr
+
+
 def test_since_is_a_past_time(tmp_path: Path) -> None:
     with ringkeep.open(tmp_path / "data", archive=(tmp_path / "archive").as_uri(), partitions=4) as db:
         db.ready(TIMEOUT)

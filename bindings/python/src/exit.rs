@@ -169,7 +169,7 @@ pub(crate) fn fail_exit() {
     unsafe { pyo3::ffi::Py_AtExit(Some(fail)) };
 }
 
-/// Whether this process has a node that must be closed before it ends.
+/// Whether this process has a node that must be closed before it ends, or whose close has failed.
 #[pyfunction]
 pub(crate) fn has_unsaved_nodes() -> bool {
     ringkeep_surface::exit::has_unsaved_nodes()

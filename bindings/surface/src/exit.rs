@@ -1,10 +1,12 @@
 //! Closes nodes when the process ends, so that they hand over or archive their data. This includes
 //! nodes that were dropped and are still closing. A forked child never closes those of its parent.
 
+use std::collections::BTreeMap;
 use std::io::Write;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use crate::generations::Generations;
@@ -116,22 +118,33 @@ fn is_process_1() -> bool {
 }
 
 type Nodes = Mutex<Vec<Remembered>>;
+/// The archive of a store, and its directory.
+type Place = (String, Option<PathBuf>);
+
+fn place_of(store: &Store) -> Option<Place> {
+    let settings = driver_of(store).settings();
+    Some((settings.archive.clone()?, settings.path.clone()))
+}
+
+fn failure() -> Option<String> {
+    FAILURES.get()?.lock().values().next().cloned()
+}
 
 static NODES: Generations<Nodes> = Generations::new();
 static IS_TERMINATING: AtomicBool = AtomicBool::new(false);
 static HAS_EXIT_HOOK: AtomicBool = AtomicBool::new(false);
 /// Why an archive lacks writes of this process. Only the first of several closes learns that.
-static FAILURE: OnceLock<String> = OnceLock::new();
+static FAILURES: Generations<Mutex<BTreeMap<Place, String>>> = Generations::new();
 
 /// For C, and for hosts that skip the exit hooks of their language, such as the main process of uWSGI.
 extern "C" fn close_at_exit() {
     let _logged = std::panic::catch_unwind(close_saving);
 }
 
-/// Whether this process has a node that must be closed before it ends.
+/// Whether this process has a node that must be closed before it ends, or whose close has failed.
 #[must_use]
 pub fn has_unsaved_nodes() -> bool {
-    NODES.get().is_some_and(|nodes| !nodes.lock().is_empty())
+    NODES.get().is_some_and(|nodes| !nodes.lock().is_empty()) || failure().is_some()
 }
 
 /// Remembers a store until [`forget`], if it saves its data when it closes.
@@ -143,6 +156,10 @@ pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
         None
     };
     forget(scope);
+    // This store uploads what an earlier one has left in the directory.
+    if let (Some(place @ (_, Some(_))), Some(failures)) = (place_of(store), FAILURES.get()) {
+        failures.lock().remove(&place);
+    }
     if driver_of(store).settings().saves_at_close()
         && let Ok(nodes) = NODES.get_or_make(|| Ok(Nodes::default()), drop)
     {
@@ -220,9 +237,10 @@ fn is_terminating() -> bool {
 /// See [`StoreHandle::note_close`](crate::StoreHandle::note_close).
 pub(crate) fn note_close(store: &Store, closed: Result<()>) {
     if let Err(error) = closed
-        && driver_of(store).settings().archive.is_some()
+        && let Some(place) = place_of(store)
+        && let Ok(failures) = FAILURES.get_or_make(|| Ok(Mutex::default()), drop)
     {
-        FAILURE.get_or_init(|| error.to_string());
+        failures.lock().insert(place, error.to_string());
     }
 }
 
@@ -276,10 +294,7 @@ pub fn close_saving() -> bool {
     drop(closing);
     // Ends when the last sender is dropped.
     let _ended = closed.recv_timeout(longest + CLOSE_MARGIN);
-    if unsaved.load(Ordering::Acquire) > 0 {
-        FAILURE.get_or_init(|| "the close has not ended in time".to_owned());
-    }
-    FAILURE.get().is_none()
+    unsaved.load(Ordering::Acquire) == 0 && failure().is_none()
 }
 
 /// Lets SIGTERM and SIGINT close the nodes before they end the process, unless the application handles them. This is for
@@ -316,7 +331,7 @@ pub fn terminate() {
 
 /// Writes to standard error, because the log needs the interpreter, which may be stuck.
 fn report_failure() {
-    let cause = FAILURE.get().map_or("", String::as_str);
+    let cause = failure().unwrap_or_else(|| "the close has not ended in time".to_owned());
     let line = format!("ERROR ringkeep: the process ends, but its archive lacks writes: {cause}\n");
     let (writing, written) = channel::<()>();
     let _at_worst_silent = std::thread::Builder::new().spawn(move || {
