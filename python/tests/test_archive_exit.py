@@ -308,17 +308,17 @@ IN_A_NEW_CHILD = """
 if not os.fork(): sys.exit(0)
 os.execvp("sh", ["sh", "-c", f"exit {os.waitstatus_to_exitcode(os.wait()[1])}"])
 """
-REOPENED = """
+IN_A_NEW_DIRECTORY = """
+os.rename("data", "former")
 os.remove("archive")
-os.rename("moved", "archive")
 start()
 """
 
 
-@pytest.mark.parametrize("end", [IN_A_NEW_CHILD, REOPENED], ids=["in_a_new_child", "reopened"])
-def test_a_failed_close_counts_only_while_this_process_has_writes_to_upload(tmp_path: Path, end: str) -> None:
+@pytest.mark.parametrize(("end", "code"), [(IN_A_NEW_CHILD, 0), (IN_A_NEW_DIRECTORY, 1)], ids=["in_a_new_child", "in_a_new_directory"])
+def test_a_failed_close_counts_until_the_end_of_its_own_process(tmp_path: Path, end: str, code: int) -> None:
     ended = run(tmp_path, WITHOUT_ITS_ARCHIVE + AFTER_A_FAILED_CLOSE + end, close_ms=10_000)
-    assert ended.returncode == 0, ended.stderr
+    assert ended.returncode == code and "Traceback" not in ended.stderr, ended.stderr
 
 
 def test_since_is_a_past_time(tmp_path: Path) -> None:

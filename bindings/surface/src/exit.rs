@@ -1,12 +1,10 @@
 //! Closes nodes when the process ends, so that they hand over or archive their data. This includes
 //! nodes that were dropped and are still closing. A forked child never closes those of its parent.
 
-use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use crate::generations::Generations;
@@ -118,23 +116,16 @@ fn is_process_1() -> bool {
 }
 
 type Nodes = Mutex<Vec<Remembered>>;
-/// The archive of a store, and its directory.
-type Place = (String, Option<PathBuf>);
-
-fn place_of(store: &Store) -> Option<Place> {
-    let settings = driver_of(store).settings();
-    Some((settings.archive.clone()?, settings.path.clone()))
-}
-
-fn failure() -> Option<String> {
-    FAILURES.get()?.lock().values().next().cloned()
-}
 
 static NODES: Generations<Nodes> = Generations::new();
 static IS_TERMINATING: AtomicBool = AtomicBool::new(false);
 static HAS_EXIT_HOOK: AtomicBool = AtomicBool::new(false);
-/// Why an archive lacks writes of this process. Only the first of several closes learns that.
-static FAILURES: Generations<Mutex<BTreeMap<Place, String>>> = Generations::new();
+/// The first close that could not write its archive, and had no caller. A later store may not have those writes.
+static FAILURE: Generations<OnceLock<String>> = Generations::new();
+
+fn failure() -> Option<&'static str> {
+    FAILURE.get()?.get().map(String::as_str)
+}
 
 /// For C, and for hosts that skip the exit hooks of their language, such as the main process of uWSGI.
 extern "C" fn close_at_exit() {
@@ -156,10 +147,6 @@ pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
         None
     };
     forget(scope);
-    // This store uploads what an earlier one has left in the directory.
-    if let (Some(place @ (_, Some(_))), Some(failures)) = (place_of(store), FAILURES.get()) {
-        failures.lock().remove(&place);
-    }
     if driver_of(store).settings().saves_at_close()
         && let Ok(nodes) = NODES.get_or_make(|| Ok(Nodes::default()), drop)
     {
@@ -237,10 +224,10 @@ fn is_terminating() -> bool {
 /// See [`StoreHandle::note_close`](crate::StoreHandle::note_close).
 pub(crate) fn note_close(store: &Store, closed: Result<()>) {
     if let Err(error) = closed
-        && let Some(place) = place_of(store)
-        && let Ok(failures) = FAILURES.get_or_make(|| Ok(Mutex::default()), drop)
+        && driver_of(store).settings().archive.is_some()
+        && let Ok(failure) = FAILURE.get_or_make(|| Ok(OnceLock::new()), drop)
     {
-        failures.lock().insert(place, error.to_string());
+        failure.get_or_init(|| error.to_string());
     }
 }
 
@@ -331,8 +318,9 @@ pub fn terminate() {
 
 /// Writes to standard error, because the log needs the interpreter, which may be stuck.
 fn report_failure() {
-    let cause = failure().unwrap_or_else(|| "the close has not ended in time".to_owned());
-    let line = format!("ERROR ringkeep: the process ends, but its archive lacks writes: {cause}\n");
+    let cause = failure().unwrap_or("the close has not ended in time");
+    let line =
+        format!("ERROR ringkeep: a close has failed, so the archive may lack writes: {cause}\n");
     let (writing, written) = channel::<()>();
     let _at_worst_silent = std::thread::Builder::new().spawn(move || {
         let _nobody_else_to_tell = std::io::stderr().write_all(line.as_bytes());
