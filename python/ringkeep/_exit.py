@@ -20,8 +20,6 @@ def end() -> bool:
     global is_ending, has_ended, is_saved
     is_ending = True
     is_saved = _ringkeep.close_all()
-    if not is_saved:
-        _ringkeep.fail_exit()
     if log := sys.modules.get("ringkeep._log"):
         log.log_to(None)
     has_ended = True

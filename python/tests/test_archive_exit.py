@@ -94,6 +94,13 @@ os.rename("archive", "moved")
 open("archive", "w").close()
 db.put("last", "value")
 """
+CTRL_C_DURING_THE_CLOSE = """
+signal.signal(signal.SIGINT, signal.default_int_handler)
+def interrupt():
+    while not ringkeep._exit.is_ending: time.sleep(0.01)
+    os.kill(os.getpid(), signal.SIGINT)
+threading.Thread(target=interrupt, daemon=True).start()
+"""
 AWAIT_PARENT = "while kill -0 $PPID; do sleep 1; done"
 HOLD_THE_GIL_AFTER_THE_CLOSE = """
 import atexit, ctypes
@@ -285,8 +292,9 @@ def test_the_pool_of_gevent_gets_no_log_thread_that_would_hold_up_the_exit(tmp_p
         WITHOUT_ITS_ARCHIVE + "import ctypes\nctypes.PyDLL(None).system(b'kill $PPID; exec >&- 2>&-; " + AWAIT_PARENT + "')",
         WITHOUT_ITS_ARCHIVE + HOLD_THE_GIL_AFTER_THE_CLOSE + "write_and_terminate()",
         WITHOUT_ITS_ARCHIVE + "del db\ntime.sleep(4)",
+        WITHOUT_ITS_ARCHIVE + CTRL_C_DURING_THE_CLOSE,
     ],
-    ids=["normal", "forced", "in_native_code", "in_native_code_after_the_close", "dropped"],
+    ids=["normal", "forced", "in_native_code", "in_native_code_after_the_close", "dropped", "interrupted"],
 )
 def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path, main: str) -> None:
     ended = run(tmp_path, main, close_ms=2_000)

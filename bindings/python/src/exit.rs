@@ -159,9 +159,8 @@ pub(crate) fn close_at_sigterm(py: Python<'_>) -> PyResult<()> {
 }
 
 /// Lets the process exit with 1 once the interpreter has ended. No function of `atexit` can change the code.
-#[pyfunction]
 #[expect(unsafe_code, reason = "PyO3 does not wrap Py_AtExit")]
-pub(crate) fn fail_exit() {
+fn fail_exit(_has_the_gil: Python<'_>) {
     extern "C" fn fail() {
         std::process::exit(1);
     }
@@ -175,12 +174,13 @@ pub(crate) fn has_unsaved_nodes() -> bool {
     ringkeep_surface::exit::has_unsaved_nodes()
 }
 
-/// Closes all stores, because the process ends. Returns whether all with an archive have succeeded.
+/// Closes all stores, because the process ends. Returns whether all with an archive have succeeded. Otherwise the
+/// exit code will be 1.
 #[pyfunction]
 pub(crate) fn close_all(py: Python<'_>) -> bool {
     EXITING.store(true, Ordering::Release);
     let open = std::mem::take(&mut *OPEN.lock());
-    py.detach(|| {
+    let is_saved = py.detach(|| {
         let is_saved = ringkeep_surface::exit::close_saving();
         // All stores refuse new work before the first wait. Stores inherited through a fork only return an error.
         let closing: Vec<_> = open
@@ -200,5 +200,10 @@ pub(crate) fn close_all(py: Python<'_>) -> bool {
         drop(open);
         HAS_CLOSED.store(true, Ordering::Release);
         is_saved
-    })
+    });
+    // The caller cannot do this: a Ctrl-C during the close raises as soon as this returns.
+    if !is_saved {
+        fail_exit(py);
+    }
+    is_saved
 }
