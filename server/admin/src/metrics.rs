@@ -143,7 +143,7 @@ const METRICS: [(&str, Kind, &str); 58] = [
     (
         "engine_batches_applied",
         Counter,
-        "Batches that the storage engine applied",
+        "Atomic writes of the storage engine",
     ),
     (
         "engine_damages",

@@ -265,7 +265,7 @@ async fn a_client_connects_to_a_cluster_that_is_opening_and_waits_for_it() {
     let settings = Settings {
         path: Some(site.path("new")),
         listen: Some("127.0.0.1:0".to_owned()),
-        archive_silence_ms: 3_600_000,
+        archive_silence_ms: 450_000,
         ..site.settings.clone()
     };
     let new = Node::open(settings, env()).await.unwrap();
