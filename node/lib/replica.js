@@ -27,6 +27,7 @@ let isPrepared = false
 function prepare() {
   if (isPrepared) return
   isPrepared = true
+  native.failExitUnlessSaved()
   if (!isMainThread) return native.closeAtSigterm()
   process.on('exit', handOver)
   // First, because a listener of `once` is removed before it runs.
@@ -70,6 +71,7 @@ function listensOnLinux() {
 function handOver() {
   // The function of `logTo` cannot run any more, so a failure goes to standard error.
   native.logEnd()
+  // For Windows, where `failExitUnlessSaved` has no effect.
   if (!native.closeSaving()) process.exitCode = 1
 }
 

@@ -106,6 +106,11 @@ test('a_close_that_fails_at_the_exit_changes_the_exit_code', onUnix, (t) => fail
 const terminate = (id) => `setInterval(() => {}, 1000); process.kill(${id})`
 test('a_close_that_fails_at_sigterm_changes_the_exit_code', onUnix, (t) => failAtTheExit(t, terminate('process.pid')))
 
+test('no_listener_for_exit_hides_a_close_that_fails', onUnix, (t) => {
+  failAtTheExit(t, `process.on('exit', () => { process.exitCode = 0 })`)
+  failAtTheExit(t, '', `process.on('exit', (code) => process.exit(code));`)
+})
+
 test('a_close_that_fails_in_a_worker_thread_changes_the_exit_code', onUnix, (t) => {
   failAtTheExit(t, '', `const { Worker, isMainThread } = require('node:worker_threads'); if (isMainThread) new Worker(__filename); else`)
 })

@@ -167,10 +167,9 @@ def _close_and_exit(status: int) -> NoReturn:
             # Celery sends this to a child that has announced its end.
             with contextlib.suppress(ValueError):
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
-            if not _exit.end():
-                status = 1
+            _exit.end()
     finally:
-        _exit_at_once(status)
+        _exit_at_once(_ringkeep.exit_code(status))
 
 
 def handle_sigterm() -> None:
@@ -349,7 +348,7 @@ def _end_now() -> None:
         else:
             _exit.end()
     finally:
-        _flush_and_exit(_TERMINATED if _exit.is_saved else 1)
+        _flush_and_exit(_ringkeep.exit_code(_TERMINATED))
 
 
 def _flush_and_exit(code: int) -> None:

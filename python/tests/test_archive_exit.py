@@ -101,6 +101,16 @@ def interrupt():
     os.kill(os.getpid(), signal.SIGINT)
 threading.Thread(target=interrupt, daemon=True).start()
 """
+AS_A_CHILD = """
+import multiprocessing.popen_fork
+if os.fork(): sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+SIGTERM_AFTER_THE_MAIN_THREAD = """
+def terminate():
+    threading.main_thread().join()
+    write_and_terminate()
+threading.Thread(target=terminate).start()
+"""
 AWAIT_PARENT = "while kill -0 $PPID; do sleep 1; done"
 HOLD_THE_GIL_AFTER_THE_CLOSE = """
 import atexit, ctypes
@@ -148,7 +158,8 @@ start()
 if ctypes.PyDLL(None).fork() == 0:
     from ringkeep import _exit
     signal.alarm(60)
-    os._exit(not _exit.end())
+    _exit.end()
+    os._exit(ringkeep._ringkeep.exit_code(0))
 assert os.wait()[1] == 0
 db.put("last", "value", timeout=60)
 """
@@ -293,8 +304,10 @@ def test_the_pool_of_gevent_gets_no_log_thread_that_would_hold_up_the_exit(tmp_p
         WITHOUT_ITS_ARCHIVE + HOLD_THE_GIL_AFTER_THE_CLOSE + "write_and_terminate()",
         WITHOUT_ITS_ARCHIVE + "del db\ntime.sleep(4)",
         WITHOUT_ITS_ARCHIVE + CTRL_C_DURING_THE_CLOSE,
+        AS_A_CHILD + WITHOUT_ITS_ARCHIVE + CTRL_C_DURING_THE_CLOSE + "os._exit(0)",
+        WITHOUT_ITS_ARCHIVE + CTRL_C_DURING_THE_CLOSE + SIGTERM_AFTER_THE_MAIN_THREAD,
     ],
-    ids=["normal", "forced", "in_native_code", "in_native_code_after_the_close", "dropped", "interrupted"],
+    ids=["normal", "forced", "in_native_code", "after_the_close", "dropped", "interrupted", "interrupted_child", "interrupted_sigterm"],
 )
 def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path, main: str) -> None:
     ended = run(tmp_path, main, close_ms=2_000)

@@ -139,10 +139,15 @@ pub(crate) fn close_saving() -> bool {
     ringkeep_surface::exit::close_saving()
 }
 
-/// Lets SIGTERM close those nodes, unless the main thread handles it. A failed close changes the exit code.
+/// Lets a failed close change the exit code, whatever the listeners for `exit` do.
+#[napi]
+pub(crate) fn fail_exit_unless_saved() {
+    ringkeep_surface::exit::fail_exit_unless_saved();
+}
+
+/// Lets SIGTERM close those nodes, unless the main thread handles it.
 #[napi]
 pub(crate) fn close_at_sigterm() -> napi::Result<()> {
-    ringkeep_surface::exit::fail_exit_unless_saved();
     ringkeep_surface::exit::close_at_sigterm()
         .map_err(|error| napi::Error::from_reason(error.to_string()))
 }

@@ -29,6 +29,8 @@ static EXITING: AtomicBool = AtomicBool::new(false);
 static HAS_CLOSED: AtomicBool = AtomicBool::new(false);
 /// The process in which `end_unless_python_does` runs. A forked child does not inherit its thread.
 static WATCHED_PROCESS: AtomicU32 = AtomicU32::new(0);
+/// The process in which `close_all` has failed.
+static FAILED_PROCESS: AtomicU32 = AtomicU32::new(0);
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 static NEXT: AtomicU64 = AtomicU64::new(0);
 // Locked only while the GIL is held, and never across a release of it. So a fork always finds it unlocked.
@@ -174,10 +176,17 @@ pub(crate) fn has_unsaved_nodes() -> bool {
     ringkeep_surface::exit::has_unsaved_nodes()
 }
 
-/// Closes all stores, because the process ends. Returns whether all with an archive have succeeded. Otherwise the
-/// exit code will be 1.
+/// The code for an exit that skips `fail_exit`.
 #[pyfunction]
-pub(crate) fn close_all(py: Python<'_>) -> bool {
+pub(crate) fn exit_code(usual: i32) -> i32 {
+    let has_failed = FAILED_PROCESS.load(Ordering::Acquire) == std::process::id();
+    if has_failed { 1 } else { usual }
+}
+
+/// Closes all stores, because the process ends. If one with an archive fails, the exit code will be 1. The caller could
+/// not see to that: a Ctrl-C during the close raises as soon as this returns.
+#[pyfunction]
+pub(crate) fn close_all(py: Python<'_>) {
     EXITING.store(true, Ordering::Release);
     let open = std::mem::take(&mut *OPEN.lock());
     let is_saved = py.detach(|| {
@@ -201,9 +210,8 @@ pub(crate) fn close_all(py: Python<'_>) -> bool {
         HAS_CLOSED.store(true, Ordering::Release);
         is_saved
     });
-    // The caller cannot do this: a Ctrl-C during the close raises as soon as this returns.
     if !is_saved {
+        FAILED_PROCESS.store(std::process::id(), Ordering::Release);
         fail_exit(py);
     }
-    is_saved
 }

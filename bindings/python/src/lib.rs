@@ -57,8 +57,8 @@ mod _ringkeep {
     use crate::errors::redact;
     #[pymodule_export]
     use crate::exit::{
-        are_workers_finishing, begin_termination, close_all, close_at_sigterm, has_unsaved_nodes,
-        start_watchdog, stop_workers, watch_sigterm,
+        are_workers_finishing, begin_termination, close_all, close_at_sigterm, exit_code,
+        has_unsaved_nodes, start_watchdog, stop_workers, watch_sigterm,
     };
     #[pymodule_export]
     use crate::feed::Feed;

@@ -293,7 +293,7 @@ pub fn close_at_sigterm() -> Result<()> {
     sigterm::replace_default(terminate).map_err(|error| Error::io("a thread for SIGTERM", error))
 }
 
-/// Lets the process exit with 1 if an archive lacks writes. This is for threads in which the language cannot.
+/// Lets the process exit with 1 if an archive lacks writes. This does nothing on Windows.
 pub fn fail_exit_unless_saved() {
     static HOOK: Once = Once::new();
     extern "C" fn check() {
