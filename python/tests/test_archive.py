@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -91,3 +93,35 @@ os._exit(0)
     with ringkeep.open(archive=archive, partitions=1, timeout_ms=60_000) as db:
         db.ready(TIMEOUT)
         assert [db.bucket(name).count() for name in ("default", "carts")] == [2, 2]
+
+
+def test_changes_that_a_damaged_disk_has_lost_are_not_archived_as_deletes(tmp_path: Path) -> None:
+    archive = (tmp_path / "archive").as_uri()
+    program = """
+import os, sys, ringkeep
+rarely = {"archive_interval_ms": 600_000, "archive_silence_ms": 1_800_000}
+db = ringkeep.open(sys.argv[1], archive=sys.argv[2], partitions=1, timeout_ms=60_000, storage={"memtable_bytes": 65_536}, **rarely)
+db.ready()
+db.put_many({str(key): "old" for key in range(100)})
+db.cluster.wait_archived()
+for key in range(100):
+    db.put(str(key), os.urandom(5_000) + b"new %d." % key + os.urandom(5_000))
+os._exit(0)
+"""
+    subprocess.run([sys.executable, "-c", program, tmp_path / "data", archive], timeout=120, check=True)
+    for table in filter(Path.is_file, (tmp_path / "data" / "tables").rglob("*")):
+        table.write_bytes(table.read_bytes().replace(b"new 10.", b"bad 10."))
+
+    keys = [str(key) for key in range(100)]
+    with ringkeep.open(tmp_path / "data", archive=archive, partitions=1, timeout_ms=60_000) as db:
+        db.ready(TIMEOUT)
+        with pytest.raises(ringkeep.errors.InvalidArgument, match="only copy"):
+            # The node first checks the extent of the damage.
+            for _ in range(int(TIMEOUT)):
+                with contextlib.suppress(ringkeep.errors.Corruption):
+                    db.cluster.wait_archived(TIMEOUT)
+                    break
+                time.sleep(1)
+        db.cluster.restore(archive, bucket="default", into="archived").wait(TIMEOUT)
+        assert db.bucket("archived").get_many(keys) == dict.fromkeys(keys, b"old")
+        db.cluster.repair().wait(TIMEOUT)

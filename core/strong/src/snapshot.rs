@@ -36,6 +36,8 @@ pub struct ShardSnapshot {
     position: Position,
     is_whole: bool,
     records: Peekable<KeysSnapshot>,
+    /// The version up to which the archive may have better records than this replica, whose disk has lost some.
+    archived: Option<Time>,
     /// After an error, further pages would lack keys.
     failure: Option<Error>,
 }
@@ -74,18 +76,19 @@ impl ShardSnapshot {
             position: state.backlog.position(),
             is_whole,
             records: records.peekable(),
+            archived: None,
             failure: None,
         })
     }
 
-    /// Like `take`. Fails if the snapshot would replace an archived shard with what damage has left of it.
+    /// Like `take`. It or one of its pages fails if it would replace archived records with what damage has left of them.
     pub(crate) fn take_unless_damaged(
         id: ShardId,
         state: &State,
         since: Position,
         deps: &StrongDeps,
     ) -> Result<Self> {
-        let snapshot = Self::take(id, state, since, deps.engine())?;
+        let mut snapshot = Self::take(id, state, since, deps.engine())?;
         let is_alone = || {
             let owners = deps
                 .source
@@ -93,15 +96,11 @@ impl ShardSnapshot {
                 .and_then(|topology| topology.present_owners(id));
             owners.is_some_and(|owners| owners.len() == 1)
         };
-        if snapshot.is_whole
-            && since != Position::default()
-            && has_lost_data(deps.engine())
-            && is_alone()
-        {
-            return Err(Error::invalid(
-                "it may have the only copy of keys that a damaged disk has lost, so some shards are not archived: see \
-                \"ringkeep status\"",
-            ));
+        if since != Position::default() && has_lost_data(deps.engine()) && is_alone() {
+            if snapshot.is_whole {
+                return Err(only_copy());
+            }
+            snapshot.archived = Some(since.version);
         }
         Ok(snapshot)
     }
@@ -129,6 +128,7 @@ impl ShardSnapshot {
             position: backlog.position(),
             is_whole: true,
             records: all_records(id, hard_state.generation, engine)?.peekable(),
+            archived: None,
             failure: None,
         }))
     }
@@ -163,10 +163,23 @@ impl ShardSnapshot {
         }) {
             let (key, record) = item?;
             let record = record.as_ref().map(Record::decode).transpose()?;
-            items.push((keys::user_key(key), record.map(Record::into_found)));
+            let found = record.map(Record::into_found);
+            // A lost change looks like a delete, or shows an earlier record.
+            let version = found.as_ref().map_or(Time(0), |found| found.version);
+            if self.archived.is_some_and(|archived| version <= archived) {
+                return Err(only_copy());
+            }
+            items.push((keys::user_key(key), found));
         }
         Ok(items)
     }
+}
+
+fn only_copy() -> Error {
+    Error::invalid(
+        "it may have the only copy of keys that a damaged disk has lost, so some shards are not archived: see \
+        \"ringkeep status\"",
+    )
 }
 
 fn all_records(id: ShardId, generation: u64, engine: &dyn Engine) -> Result<KeysSnapshot> {
