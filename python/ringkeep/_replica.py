@@ -169,7 +169,7 @@ def _close_and_exit(status: int) -> NoReturn:
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
             _exit.end()
     finally:
-        _exit_at_once(_ringkeep.exit_code(status))
+        _ringkeep.exit_through(_exit_at_once, status)
 
 
 def handle_sigterm() -> None:
@@ -348,7 +348,7 @@ def _end_now() -> None:
         else:
             _exit.end()
     finally:
-        _flush_and_exit(_ringkeep.exit_code(_TERMINATED))
+        _flush_and_exit(_TERMINATED)
 
 
 def _flush_and_exit(code: int) -> None:
@@ -356,7 +356,7 @@ def _flush_and_exit(code: int) -> None:
         logging.shutdown()
         sys.stdout.flush()
     finally:
-        _exit_at_once(code)
+        _ringkeep.exit_through(_exit_at_once, code)
 
 
 def _block_before_fork() -> None:

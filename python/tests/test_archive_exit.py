@@ -105,6 +105,16 @@ AS_A_CHILD = """
 import multiprocessing.popen_fork
 if os.fork(): sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
+TWO_SIGNALS_DURING_THE_CLOSE = """
+signals = signal.SIGUSR1, signal.SIGUSR2
+for number in signals: signal.signal(number, lambda *_: sys.exit(0))
+def interrupt():
+    while not ringkeep._exit.is_ending: time.sleep(0.01)
+    for number in signals: os.kill(os.getpid(), number)
+threading.Thread(target=interrupt, daemon=True).start()
+try: os._exit(0)
+finally: os.abort()
+"""
 SIGTERM_AFTER_THE_MAIN_THREAD = """
 def terminate():
     threading.main_thread().join()
@@ -159,7 +169,7 @@ if ctypes.PyDLL(None).fork() == 0:
     from ringkeep import _exit
     signal.alarm(60)
     _exit.end()
-    os._exit(ringkeep._ringkeep.exit_code(0))
+    ringkeep._ringkeep.exit_through(os._exit, 0)
 assert os.wait()[1] == 0
 db.put("last", "value", timeout=60)
 """
@@ -304,7 +314,7 @@ def test_the_pool_of_gevent_gets_no_log_thread_that_would_hold_up_the_exit(tmp_p
         WITHOUT_ITS_ARCHIVE + HOLD_THE_GIL_AFTER_THE_CLOSE + "write_and_terminate()",
         WITHOUT_ITS_ARCHIVE + "del db\ntime.sleep(4)",
         WITHOUT_ITS_ARCHIVE + CTRL_C_DURING_THE_CLOSE,
-        AS_A_CHILD + WITHOUT_ITS_ARCHIVE + CTRL_C_DURING_THE_CLOSE + "os._exit(0)",
+        AS_A_CHILD + WITHOUT_ITS_ARCHIVE + TWO_SIGNALS_DURING_THE_CLOSE,
         WITHOUT_ITS_ARCHIVE + CTRL_C_DURING_THE_CLOSE + SIGTERM_AFTER_THE_MAIN_THREAD,
     ],
     ids=["normal", "forced", "in_native_code", "after_the_close", "dropped", "interrupted", "interrupted_child", "interrupted_sigterm"],

@@ -176,11 +176,12 @@ pub(crate) fn has_unsaved_nodes() -> bool {
     ringkeep_surface::exit::has_unsaved_nodes()
 }
 
-/// The code for an exit that skips `fail_exit`.
+/// Calls `os._exit`, which skips `fail_exit`. A signal could raise between two calls in Python, and prevent the exit.
 #[pyfunction]
-pub(crate) fn exit_code(usual: i32) -> i32 {
+pub(crate) fn exit_through(exit: &Bound<'_, PyAny>, code: i32) -> PyResult<()> {
     let has_failed = FAILED_PROCESS.load(Ordering::Acquire) == std::process::id();
-    if has_failed { 1 } else { usual }
+    exit.call1((if has_failed { 1 } else { code },))?;
+    Ok(())
 }
 
 /// Closes all stores, because the process ends. If one with an archive fails, the exit code will be 1. The caller could

@@ -57,7 +57,7 @@ mod _ringkeep {
     use crate::errors::redact;
     #[pymodule_export]
     use crate::exit::{
-        are_workers_finishing, begin_termination, close_all, close_at_sigterm, exit_code,
+        are_workers_finishing, begin_termination, close_all, close_at_sigterm, exit_through,
         has_unsaved_nodes, start_watchdog, stop_workers, watch_sigterm,
     };
     #[pymodule_export]

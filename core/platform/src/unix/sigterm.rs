@@ -138,6 +138,15 @@ pub fn follow_handler(work: fn()) -> io::Result<()> {
 pub fn at_exit(hook: extern "C" fn()) {
     // SAFETY: the call only stores the pointer to a safe function.
     unsafe { libc::atexit(hook) };
+    // Bun ends with `quick_exit` there.
+    #[cfg(target_os = "linux")]
+    {
+        // SAFETY: this is the signature in C11. The call only stores the pointer.
+        unsafe extern "C" {
+            safe fn at_quick_exit(hook: extern "C" fn()) -> libc::c_int;
+        }
+        at_quick_exit(hook);
+    }
 }
 
 /// Ends the process as SIGINT would have, if that has come. Otherwise with the code with which a shell reports SIGTERM.
