@@ -125,3 +125,36 @@ os._exit(0)
         db.cluster.restore(archive, bucket="default", into="archived").wait(TIMEOUT)
         assert db.bucket("archived").get_many(keys) == dict.fromkeys(keys, b"old")
         db.cluster.repair().wait(TIMEOUT)
+
+
+def test_a_damaged_archive_is_not_healed_from_a_disk_that_has_lost_data(tmp_path: Path) -> None:
+    archive = (tmp_path / "archive").as_uri()
+    program = """
+import os, sys, ringkeep
+db = ringkeep.open(sys.argv[1], archive=sys.argv[2], partitions=1, timeout_ms=60_000)
+db.ready()
+db.cluster.create_bucket("carts", kind="eventual")
+db.bucket("carts").put("old", "value")
+db.cluster.wait_archived()
+os._exit(0)
+"""
+    subprocess.run([sys.executable, "-c", program, tmp_path / "data", archive], timeout=120, check=True)
+    for log in (tmp_path / "data" / "log").iterdir():
+        log.unlink()
+
+    segments, hidden = tmp_path / "archive" / "segments", tmp_path / "hidden"
+    db = ringkeep.open(tmp_path / "data", archive=archive, archive_interval_ms=100, timeouts={"close_ms": 6_000})
+    db.ready(TIMEOUT)
+    hidden.mkdir()
+    for segment in list(segments.iterdir()):
+        segment.rename(hidden / segment.name)
+    db.bucket("carts").put("new", "value", timeout=TIMEOUT)
+    # The scrub has time to heal, and then the close.
+    time.sleep(4)
+    with pytest.raises(ringkeep.errors.Error, match="without archiving"):
+        db.close()
+    shutil.copytree(hidden, segments, dirs_exist_ok=True)
+
+    with ringkeep.open(partitions=1, timeout_ms=60_000) as db:
+        db.cluster.restore(archive, bucket="carts", into="archived").wait(TIMEOUT)
+        assert db.bucket("archived").get("old") == b"value"
