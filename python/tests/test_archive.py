@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -127,7 +128,7 @@ os._exit(0)
         db.cluster.repair().wait(TIMEOUT)
 
 
-def test_a_damaged_archive_is_not_healed_from_a_disk_that_has_lost_data(tmp_path: Path) -> None:
+def test_an_earlier_point_keeps_the_keys_of_a_damaged_disk_when_the_archive_is_healed(tmp_path: Path) -> None:
     archive = (tmp_path / "archive").as_uri()
     program = """
 import os, sys, ringkeep
@@ -142,19 +143,19 @@ os._exit(0)
     for log in (tmp_path / "data" / "log").iterdir():
         log.unlink()
 
+    before_the_damage = datetime.now(UTC)
     segments, hidden = tmp_path / "archive" / "segments", tmp_path / "hidden"
-    db = ringkeep.open(tmp_path / "data", archive=archive, archive_interval_ms=100, timeouts={"close_ms": 6_000})
-    db.ready(TIMEOUT)
-    hidden.mkdir()
-    for segment in list(segments.iterdir()):
-        segment.rename(hidden / segment.name)
-    db.bucket("carts").put("new", "value", timeout=TIMEOUT)
-    # The scrub has time to heal, and then the close.
-    time.sleep(4)
-    with pytest.raises(ringkeep.errors.Error, match="without archiving"):
-        db.close()
+    with ringkeep.open(tmp_path / "data", archive=archive, timeout_ms=60_000, timeouts={"close_ms": 60_000}) as db:
+        db.ready(TIMEOUT)
+        db.bucket("carts").put("new", "value")
+        assert "add --at" in str(db.cluster.status())
+        hidden.mkdir()
+        for segment in list(segments.iterdir()):
+            segment.rename(hidden / segment.name)
     shutil.copytree(hidden, segments, dirs_exist_ok=True)
 
     with ringkeep.open(partitions=1, timeout_ms=60_000) as db:
-        db.cluster.restore(archive, bucket="carts", into="archived").wait(TIMEOUT)
-        assert db.bucket("archived").get("old") == b"value"
+        db.cluster.restore(archive, bucket="carts", into="newest").wait(TIMEOUT)
+        assert db.bucket("newest").get("new") == b"value"
+        db.cluster.restore(archive, bucket="carts", into="earlier", at=before_the_damage).wait(TIMEOUT)
+        assert db.bucket("earlier").get("old") == b"value"

@@ -208,7 +208,6 @@ async fn remove_damage(writer: &HeadWriter, deadline: Deadline) -> Result<bool> 
         writer.core.env.sleep(pause).await;
         return is_intact(writer).await;
     }
-    writer.check_no_disk_has_lost_keys().await?;
     let remove = |head: &mut Head| {
         let has_closed = head
             .roster

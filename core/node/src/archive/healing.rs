@@ -9,10 +9,8 @@ use super::head::HeadWriter;
 use super::restore::CHUNK_BYTES;
 use crate::life::marks;
 use crate::notice;
-use crate::requests::has_lost_keys;
 use ringkeep_archive::{Head, Scrub};
 use ringkeep_base::{Error, ErrorKind, Result};
-use ringkeep_engines::has_lost_data;
 
 /// The time for the passes before a healing, and the pause after one that has failed, in intervals.
 const HEALING_INTERVALS: u32 = 12;
@@ -29,17 +27,6 @@ impl HeadWriter {
             );
         }
         has_healed
-    }
-
-    /// Fails while the archive may have keys that a damaged disk has lost. A healing would upload their shards without them.
-    pub(super) async fn check_no_disk_has_lost_keys(&self) -> Result<()> {
-        // The archive no longer has what the topology reports as lost.
-        let has_lost = if self.topology()?.lost.is_empty() {
-            has_lost_keys(&self.core).await
-        } else {
-            has_lost_data(self.core.engine.as_ref())
-        };
-        if has_lost { Err(cannot_heal()) } else { Ok(()) }
     }
 }
 
@@ -112,7 +99,7 @@ impl Archiver {
             .reads_all_shards(HEALING_INTERVALS * self.writer.interval())
             .await
         {
-            return self.writer.check_no_disk_has_lost_keys().await;
+            return Ok(());
         }
         Err(cannot_heal())
     }

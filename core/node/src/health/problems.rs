@@ -261,8 +261,8 @@ impl ProblemMonitor {
         }
         if has_lost_data(self.engine.as_ref()) {
             let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
-                Check the disk. Load the archive or a backup with \"ringkeep cluster restore --bucket NAME --into NEW\", copy the \
-                keys back, then run \"ringkeep cluster repair\"";
+                Check the disk. Load the archive or a backup with \"ringkeep cluster restore --bucket NAME --into NEW\". If that \
+                fails or lacks them, add --at with a time before the damage. Copy the keys back, then run \"ringkeep cluster repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
         } else if stats.suspects_damage || !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
