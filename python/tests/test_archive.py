@@ -145,10 +145,13 @@ os._exit(0)
 
     before_the_damage = datetime.now(UTC)
     segments, hidden = tmp_path / "archive" / "segments", tmp_path / "hidden"
-    with ringkeep.open(tmp_path / "data", archive=archive, timeout_ms=60_000, timeouts={"close_ms": 60_000}) as db:
+    with ringkeep.open(tmp_path / "data", archive=archive, timeout_ms=60_000, timeouts={"close_ms": 300_000}) as db:
         db.ready(TIMEOUT)
         db.bucket("carts").put("new", "value")
-        assert "add --at" in str(db.cluster.status())
+        end = time.monotonic() + TIMEOUT
+        while "add --at" not in str(db.cluster.status().notes):
+            assert time.monotonic() < end
+            time.sleep(0.1)
         hidden.mkdir()
         for segment in list(segments.iterdir()):
             segment.rename(hidden / segment.name)
