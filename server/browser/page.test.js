@@ -80,11 +80,13 @@ test('a healthy cluster is shown', async () => {
 test('new data appears without a reload', async () => {
   program('buckets', 'create', 'carts', '--kind', 'eventual', '--resolver', 'siblings', '-n', '3')
   for (const value of ['milk', 'eggs', 'bread']) program('put', 'cart:7', value, '-b', 'carts')
-  // Writes go to different owners. With this many, this node gets some of them.
-  for (let number = 0; number < 40; number++) program('put', `key-${number}`, 'value')
-  // The plots show the writes without a reload.
+  // The figure covers only the last moment, and only this node. So the writes go on, to different owners.
+  const end = Date.now() + PATIENCE
+  for (let number = 0; number < 40 || (await text('#plot-put .p50_ms b')) === '–'; number++) {
+    assert.ok(Date.now() < end, 'the page shows no latency')
+    program('put', `key-${number % 40}`, 'value')
+  }
   await page.locator('#plot-put:not(.idle)').waitFor()
-  assert.notStrictEqual(await text('#plot-put .p50_ms b'), '–')
   await page.reload()
   await reads('#conflicts', '3 in carts')
 })
