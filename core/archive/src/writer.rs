@@ -221,10 +221,7 @@ impl RunWriter {
         }
         let mut value_frames = Vec::new();
         let stored = if value.len() > FRAME_BYTES {
-            for piece in value.chunks(FRAME_BYTES) {
-                value_frames.push(compress(piece));
-                yield_now().await;
-            }
+            value_frames = Box::pin(compress_in_pieces(&value)).await;
             let sizes = value_frames.iter().map(|frame| frame_bytes(frame) as u64);
             Stored::Apart(sizes.sum())
         } else {
@@ -239,7 +236,7 @@ impl RunWriter {
     }
 
     /// Seals a full frame, or one that ends with a large value.
-    async fn flush(&mut self, shard: &mut OpenShard, value_frames: Vec<Vec<u8>>) -> Result<()> {
+    async fn flush(&mut self, shard: &mut OpenShard, value_frames: Vec<Bytes>) -> Result<()> {
         if shard.frame_start > 0 {
             // Earlier shards get a frame of their own, so that `discard_shard` can cut between two frames.
             self.seal(shard.frame_start)?;
@@ -254,7 +251,7 @@ impl RunWriter {
         }
         yield_now().await;
         for frame in value_frames {
-            self.output.append(shard.id, frame)?;
+            self.output.append(shard.id, frame.to_vec())?;
             yield_now().await;
         }
         let segment_bytes = self
@@ -284,6 +281,23 @@ impl RunWriter {
         let compressed = compress(self.frame.drain(..bytes).as_slice());
         self.output.append(first, compressed)
     }
+}
+
+/// The frames of a large value. They share a buffer, because glibc would keep small ones in the heap of each thread.
+async fn compress_in_pieces(value: &[u8]) -> Vec<Bytes> {
+    let mut frames = buffer::with_capacity(value.len());
+    let mut lengths = Vec::new();
+    for piece in value.chunks(FRAME_BYTES) {
+        let frame = compress(piece);
+        buffer::extend(&mut frames, &frame);
+        lengths.push(frame.len());
+        yield_now().await;
+    }
+    let mut frames = Bytes::from(frames);
+    lengths
+        .into_iter()
+        .map(|length| frames.split_to(length))
+        .collect()
 }
 
 /// Refuses an entry that a reader would refuse.

@@ -196,7 +196,14 @@ impl Coordinator {
             Ok(minted) => self.in_flight.count_siblings(minted, &permit),
             Err(refusal) => return refusal.lease().map(|_| None),
         };
-        let sent = self.send(&replicas, &requirement, &minted, mint.key, deadline, permit);
+        let sent = self.send(
+            &replicas,
+            &requirement,
+            &minted,
+            &mint.key,
+            deadline,
+            permit,
+        );
         Ok(Some(Begun {
             replicas,
             minted,
@@ -228,7 +235,7 @@ impl Coordinator {
             &replicas,
             &requirement,
             &minted,
-            request.key.clone(),
+            &request.key,
             request.deadline,
             permit,
         );
@@ -288,7 +295,7 @@ impl Coordinator {
                 &replicas,
                 &requirement,
                 &minted,
-                request.key.clone(),
+                &request.key,
                 request.deadline,
                 None,
             );
@@ -464,7 +471,7 @@ impl Coordinator {
         replicas: &KeyReplicas,
         requirement: &Requirement,
         minted: &Minted,
-        key: Bytes,
+        key: &[u8],
         deadline: Deadline,
         permit: InFlightPermit,
     ) -> Option<Sent> {
@@ -480,7 +487,8 @@ impl Coordinator {
         let fallbacks = tally.next_fallbacks();
         let apply = Request::Apply {
             route: replicas.route(),
-            key,
+            // The call waits for slow owners, too. A slice would keep the whole request in memory for that long.
+            key: Bytes::copy_from_slice(key),
             captured: minted.captured,
             record: minted.record.clone(),
         };
