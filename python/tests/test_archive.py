@@ -65,22 +65,27 @@ time.sleep(600)
         assert db["order"] == b"paid"
 
 
-def test_a_node_whose_disk_has_lost_data_leaves_it_in_the_archive(tmp_path: Path) -> None:
+def archive_and_lose(tmp_path: Path, *buckets: str) -> str:
+    """Archives the key "old" in each bucket, and then removes it from the disk. Returns the archive."""
     archive = (tmp_path / "archive").as_uri()
     program = """
 import os, sys, ringkeep
 db = ringkeep.open(sys.argv[1], archive=sys.argv[2], partitions=1, timeout_ms=60_000)
 db.ready()
 db.cluster.create_bucket("carts", kind="eventual")
-for name in ("default", "carts"):
+for name in sys.argv[3:]:
     db.bucket(name).put("old", "value")
 db.cluster.wait_archived()
 os._exit(0)
 """
-    subprocess.run([sys.executable, "-c", program, tmp_path / "data", archive], timeout=120, check=True)
+    subprocess.run([sys.executable, "-c", program, tmp_path / "data", archive, *buckets], timeout=120, check=True)
     for log in (tmp_path / "data" / "log").iterdir():
         log.unlink()
+    return archive
 
+
+def test_a_node_whose_disk_has_lost_data_leaves_it_in_the_archive(tmp_path: Path) -> None:
+    archive = archive_and_lose(tmp_path, "default", "carts")
     with ringkeep.open(tmp_path / "data", archive=archive, partitions=1, timeout_ms=60_000) as db:
         db.ready(TIMEOUT)
         buckets = [db.bucket(name) for name in ("default", "carts")]
@@ -129,20 +134,7 @@ os._exit(0)
 
 
 def test_an_earlier_point_keeps_the_keys_of_a_damaged_disk_when_the_archive_is_healed(tmp_path: Path) -> None:
-    archive = (tmp_path / "archive").as_uri()
-    program = """
-import os, sys, ringkeep
-db = ringkeep.open(sys.argv[1], archive=sys.argv[2], partitions=1, timeout_ms=60_000)
-db.ready()
-db.cluster.create_bucket("carts", kind="eventual")
-db.bucket("carts").put("old", "value")
-db.cluster.wait_archived()
-os._exit(0)
-"""
-    subprocess.run([sys.executable, "-c", program, tmp_path / "data", archive], timeout=120, check=True)
-    for log in (tmp_path / "data" / "log").iterdir():
-        log.unlink()
-
+    archive = archive_and_lose(tmp_path, "carts")
     before_the_damage = datetime.now(UTC)
     segments, hidden = tmp_path / "archive" / "segments", tmp_path / "hidden"
     with ringkeep.open(tmp_path / "data", archive=archive, timeout_ms=60_000, timeouts={"close_ms": 300_000}) as db:

@@ -236,6 +236,19 @@ fn losses_of_power_one_after_the_other_cost_no_acknowledged_write() {
 }
 
 #[test]
+fn a_write_that_waits_for_a_paused_owner_lets_go_of_its_request() {
+    play(plan(Durability::Interval), async |world| {
+        world.cluster.apply(&Fault::Pause { node: 2 });
+        let store = world.cluster.inside(0).unwrap().store;
+        let request = Bytes::from(vec![7; 1_000]);
+        let (key, value) = (request.slice(..10), request.slice(10..));
+        let bucket = store.bucket(Space::Registers.name());
+        bucket.put(key, value).await.unwrap();
+        assert!(request.is_unique());
+    });
+}
+
+#[test]
 fn a_resumed_process_catches_up_before_it_answers() {
     play(plan(Durability::Interval), async |world| {
         for key in keys(2) {
