@@ -2,6 +2,8 @@
 //! replaces everything that was acknowledged before it. A write with a receipt's context replaces the
 //! receipt's write.
 
+use bytes::Bytes;
+
 use super::{Coordinator, KeyReplicas};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Dot;
@@ -54,7 +56,8 @@ impl Coordinator {
         let read = ReadRequest {
             reply_bytes_max: u32::MAX,
             bucket: request.bucket,
-            key: request.key.clone(),
+            // A fetch from a slow owner outlives the write, whose whole request a slice would keep in memory.
+            key: Bytes::copy_from_slice(&request.key),
             level,
             // Only a forwarded read uses this form of the level. This node coordinates the read itself.
             need: RequestedLevel::Default,

@@ -237,15 +237,23 @@ fn losses_of_power_one_after_the_other_cost_no_acknowledged_write() {
 
 #[test]
 fn a_write_that_waits_for_a_paused_owner_lets_go_of_its_request() {
-    play(plan(Durability::Interval), async |world| {
-        world.cluster.apply(&Fault::Pause { node: 2 });
-        let store = world.cluster.inside(0).unwrap().store;
-        let request = Bytes::from(vec![7; 1_000]);
-        let (key, value) = (request.slice(..10), request.slice(10..));
-        let bucket = store.bucket(Space::Registers.name());
-        bucket.put(key, value).await.unwrap();
-        assert!(request.is_unique());
-    });
+    for paused in [1, 2] {
+        play(plan(Durability::Interval), async |world| {
+            let bucket = |machine| {
+                let store = world.cluster.inside(machine).unwrap().store;
+                store.bucket(Space::Siblings.name())
+            };
+            // The coordinator misses this write, so it must read before it can replace it.
+            world.cluster.apply(&Fault::Isolate { node: 0 });
+            let missed = bucket(1).put("key", "old").await.unwrap();
+            world.cluster.apply(&Fault::Heal);
+            world.cluster.apply(&Fault::Pause { node: paused });
+            let request = Bytes::from(b"keynew".to_vec());
+            let put = bucket(0).put(request.slice(..3), request.slice(3..));
+            put.context(missed.context()).await.unwrap();
+            assert!(request.is_unique());
+        });
+    }
 }
 
 #[test]
