@@ -37,6 +37,8 @@ pub(super) const PARTITIONED_DEPTH: u8 = 3;
 const LARGE_CACHE_BYTES: u64 = 32 << 20;
 /// Tables keep their filters and indexes outside the cache while they have at most this many times its size.
 const PINNED_FACTOR: u64 = 8;
+/// A value above this fraction of the block cache is read past it.
+const CACHED_VALUE_DIVISOR: u64 = 8;
 /// `lsm-tree` names a table by its tree and its number. Each engine has its own caches, so one tree is enough.
 const TREE_ID: u64 = 0;
 
@@ -113,7 +115,8 @@ impl Sstable {
         if chunks::bytes_after(&entry) == 0 {
             return Ok(value.into());
         }
-        let mut entries = self.table.range(entry.key.user_key.clone()..);
+        let table = self.reader_of(value.capacity());
+        let mut entries = table.range(entry.key.user_key.clone()..);
         let mut read = || entries.next().transpose().map_err(table_error);
         let _first = read()?;
         while chunks::bytes_after(&entry) > 0 {
@@ -121,6 +124,33 @@ impl Sstable {
             value.extend_from_slice(&entry.value);
         }
         Ok(value.into())
+    }
+
+    /// The table to read a value of this size from. A large one would replace the blocks of the cache by blocks in the
+    /// heap of this thread. glibc would then keep the size of the cache for each thread that has read.
+    fn reader_of(&self, value_bytes: usize) -> Table {
+        if value_bytes as u64 <= self.table.cache.capacity() / CACHED_VALUE_DIVISOR {
+            return self.table.clone();
+        }
+        // The open table still works if the process has no free descriptor.
+        self.open_uncached().unwrap_or_else(|_| self.table.clone())
+    }
+
+    /// Opens the file once more. `lsm-tree` has no other way to read a range past the cache.
+    fn open_uncached(&self) -> lsm_tree::Result<Table> {
+        let no_cache = Arc::new(Cache::with_capacity_bytes(0));
+        let descriptors = None;
+        let (pins_filter, pins_index) = (false, false);
+        Table::recover(
+            self.table.path.to_path_buf(),
+            self.table.checksum(),
+            self.table.global_seqno(),
+            TREE_ID,
+            no_cache,
+            descriptors,
+            pins_filter,
+            pins_index,
+        )
     }
 
     /// Returns the tombstone of a key, or the start of its value.
@@ -402,4 +432,30 @@ pub(super) fn write_error(error: lsm_tree::Error) -> Error {
 pub(super) fn in_folder(error: Error, folder: &Path) -> Error {
     let message = format!("{} (in {})", error.message(), folder.display());
     Error::new(error.kind(), message).with_source(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_value_does_not_fill_the_block_cache() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = TableFiles::new(folder.path().to_owned(), 8 << 20);
+        let values = [("large", 4 << 20), ("medium", 512 << 10)]
+            .map(|(key, bytes)| (key, (0..251).cycle().take(bytes).collect::<Bytes>()));
+        let mut writer = files.writer(0, u64::MAX);
+        for (key, value) in values.clone() {
+            writer.write((key.into(), Some(value))).unwrap();
+        }
+        let table = writer.finish().unwrap().remove(0);
+
+        let [after_large, after_medium] = values.map(|(key, value)| {
+            let entry = table.first_entry(Hashed::new(key.as_bytes())).unwrap();
+            assert!(table.value_of(entry.unwrap()).unwrap() == value);
+            files.cache.size()
+        });
+        assert!(after_large < 256 << 10, "{after_large}");
+        assert!(after_medium >= 512 << 10, "{after_medium}");
+    }
 }

@@ -17,7 +17,7 @@ use crate::many::CONCURRENCY;
 use crate::options::from_majority;
 use crate::task::{Progress, closed};
 use crate::unarchived::Timeline;
-use crate::{ScanOptions, Store};
+use crate::{ScanItem, ScanOptions, Store};
 use ringkeep_archive::{Archive, Change, Content, Head, Mark, RunWriter};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -290,18 +290,22 @@ impl Backup {
         let mut sorted = BTreeMap::<_, Vec<_>>::new();
         let mut bytes = 0;
         // A scan omits the keys for which a `get` would find no value.
-        while let Some(item) = Retries::new(&self.store).next_item(&mut scan).await? {
+        while let Some(ScanItem { key, entry }) =
+            Retries::new(&self.store).next_item(&mut scan).await?
+        {
             let shard = ShardId {
-                partition: self.topology.partition_of(bucket.id, &item.key),
+                partition: self.topology.partition_of(bucket.id, &key),
                 bucket: bucket.id,
             };
-            let record = record_of(item.entry.siblings());
-            bytes += ENTRY_BYTES + item.key.len() + record.len();
+            let record = record_of(entry.siblings());
+            bytes += ENTRY_BYTES + key.len() + record.len();
             // A slice would keep its whole page in memory.
             sorted
                 .entry(shard)
                 .or_default()
-                .push((Bytes::copy_from_slice(&item.key), record));
+                .push((Bytes::copy_from_slice(&key), record));
+            // Otherwise the page would stay in memory during the upload.
+            drop((key, entry));
             self.keys += 1;
             if bytes >= SORTED_BYTES {
                 self.write_records(std::mem::take(&mut sorted)).await?;
