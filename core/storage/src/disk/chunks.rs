@@ -3,7 +3,7 @@
 //! that follow it, plus one unless it is the first.
 
 use bytes::Bytes;
-use lsm_tree::{InternalValue, ValueType};
+use lsm_tree::{InternalValue, Table, ValueType};
 
 use ringkeep_base::error::{Error, Result};
 
@@ -47,6 +47,11 @@ pub(super) fn is_first(entry: &InternalValue) -> bool {
 /// The bytes of the value that follow an entry.
 pub(super) fn bytes_after(entry: &InternalValue) -> usize {
     u32::try_from(entry.key.seqno / 2).unwrap_or(u32::MAX) as usize
+}
+
+/// The size of the largest value of a table. A smaller one than `WHOLE_BYTES_MAX` counts as `FIRST_BYTES`.
+pub(super) fn largest_value_bytes(table: &Table) -> u64 {
+    FIRST_BYTES as u64 + table.get_highest_seqno() / 2
 }
 
 /// Whether `next` is the chunk that follows `entry`.

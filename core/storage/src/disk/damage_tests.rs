@@ -604,6 +604,18 @@ fn a_large_value_is_whole_or_lost_and_a_restart_remembers_its_damage() {
 }
 
 #[test]
+fn a_damaged_count_of_sections_does_not_abort_the_process() {
+    let sample = Sample::after(flushed);
+    let tables = files(&sample.whole.join("tables/tables"));
+    let path = sample.with(&tables[0], |bytes| {
+        let contents = bytes.windows(4).rposition(|magic| magic == b"TOC!");
+        bytes[contents.unwrap() + 4..][..4].fill(0xff);
+    });
+    let (lost, reported) = read_all(&open(path).unwrap(), "count");
+    assert!(lost.iter().all(|number| names(&reported, *number)));
+}
+
+#[test]
 fn a_start_that_ends_after_it_has_mended_a_table_leaves_all_keys_in_doubt() {
     let sample = Sample::after(flushed);
     let tables = files(&sample.whole.join("tables").join("tables"));

@@ -18,7 +18,7 @@ use super::chunks;
 use super::list::{List, Listed};
 use super::manifest::FILES;
 use super::sstable::write_error;
-use super::table_errors::table_error;
+use super::table_errors::{check_section_count, table_error};
 use crate::engine::Lost;
 use crate::key::{Bounds, after, all_bounds};
 use crate::unreadable::{is_unreadable, read_damaged};
@@ -158,16 +158,19 @@ fn opens(path: &Path) -> Result<bool> {
     // Pinning reads the filter and the index, so that damage in them shows.
     let pins_filter = true;
     let pins_index = true;
-    match Table::recover(
-        path.to_owned(),
-        Checksum::from_raw(0),
-        global_seqno,
-        tree_id,
-        cache,
-        None,
-        pins_filter,
-        pins_index,
-    ) {
+    let recover = |()| {
+        Table::recover(
+            path.to_owned(),
+            Checksum::from_raw(0),
+            global_seqno,
+            tree_id,
+            cache,
+            None,
+            pins_filter,
+            pins_index,
+        )
+    };
+    match check_section_count(path).and_then(recover) {
         Ok(_) => Ok(true),
         Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => Ok(false),
         Err(error) => match table_error(error) {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::table_errors::table_error;
+use super::table_errors::{check_section_count, table_error};
 use bytes::Bytes;
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::standard_bloom;
@@ -45,6 +45,8 @@ const TREE_ID: u64 = 0;
 /// An open table file.
 pub(super) struct Sstable {
     pub(super) table: Table,
+    /// The same table without the block cache, if it has a value that is too large for that. Both share a descriptor.
+    uncached: Option<Table>,
     /// Estimated bytes that a rewrite would free: deleted values, and tombstones.
     pub(super) garbage: AtomicU64,
     /// Whether the values that its tombstones delete count as garbage of the older tables.
@@ -126,31 +128,12 @@ impl Sstable {
         Ok(value.into())
     }
 
-    /// The table to read a value of this size from. A large one would replace the blocks of the cache by blocks in the
-    /// heap of this thread. glibc would then keep the size of the cache for each thread that has read.
-    fn reader_of(&self, value_bytes: usize) -> Table {
-        if value_bytes as u64 <= self.table.cache.capacity() / CACHED_VALUE_DIVISOR {
-            return self.table.clone();
+    /// The table to read a value of this size from.
+    fn reader_of(&self, value_bytes: usize) -> &Table {
+        match &self.uncached {
+            Some(uncached) if is_too_large(value_bytes as u64, &self.table.cache) => uncached,
+            _ => &self.table,
         }
-        // The open table still works if the process has no free descriptor.
-        self.open_uncached().unwrap_or_else(|_| self.table.clone())
-    }
-
-    /// Opens the file once more. `lsm-tree` has no other way to read a range past the cache.
-    fn open_uncached(&self) -> lsm_tree::Result<Table> {
-        let no_cache = Arc::new(Cache::with_capacity_bytes(0));
-        let descriptors = None;
-        let (pins_filter, pins_index) = (false, false);
-        Table::recover(
-            self.table.path.to_path_buf(),
-            self.table.checksum(),
-            self.table.global_seqno(),
-            TREE_ID,
-            no_cache,
-            descriptors,
-            pins_filter,
-            pins_index,
-        )
     }
 
     /// Returns the tombstone of a key, or the start of its value.
@@ -184,10 +167,18 @@ impl Sstable {
     }
 }
 
+/// Whether a value is read past the block cache. It would replace the blocks there by blocks in the heap of the reading
+/// thread, and glibc would keep the size of the cache for each such thread.
+fn is_too_large(value_bytes: u64, cache: &Cache) -> bool {
+    value_bytes > cache.capacity() / CACHED_VALUE_DIVISOR
+}
+
 /// Opens and creates the table files of one engine.
 pub(super) struct TableFiles {
     folder: PathBuf,
     cache: Arc<Cache>,
+    /// It has no room. `lsm-tree` has no other way to read a range past the cache.
+    no_cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
     pinned: Arc<AtomicU64>,
     /// The size of blocks that would have suited the last table.
@@ -203,6 +194,7 @@ impl TableFiles {
         Self {
             folder,
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
+            no_cache: Arc::new(Cache::with_capacity_bytes(0)),
             descriptors: Arc::new(DescriptorTable::new(descriptors)),
             pinned: Arc::default(),
             block_bytes: BLOCK_BYTES.into(),
@@ -228,28 +220,34 @@ impl TableFiles {
     /// keeps its filters and indexes in memory, and depth 1 its indexes. All others are in the block cache.
     pub(super) fn open(&self, listed: &Listed, depth: u8) -> Result<Arc<Sstable>> {
         let path = self.path(listed.id);
-        let checksum = Checksum::from_raw(listed.checksum);
-        let cache = Arc::clone(&self.cache);
-        let descriptors = Some(Arc::clone(&self.descriptors));
+        let failed = |error| match error {
+            lsm_tree::Error::Io(error) if error.kind() == IoErrorKind::NotFound => {
+                Error::corrupt(format!("table {} is missing", listed.id))
+            }
+            error => table_error(error),
+        };
+        let recover = |cache: &Arc<Cache>, pins_filter, pins_index| {
+            let global_seqno = 0;
+            Table::recover(
+                path.clone(),
+                Checksum::from_raw(listed.checksum),
+                global_seqno,
+                TREE_ID,
+                Arc::clone(cache),
+                Some(Arc::clone(&self.descriptors)),
+                pins_filter,
+                pins_index,
+            )
+            .map_err(failed)
+        };
         let pins_index = depth <= 1
             && self.pinned.load(Ordering::Relaxed) < PINNED_FACTOR * self.cache.capacity();
         let pins_filter = pins_index && depth == 0;
-        let global_seqno = 0;
-        let table = match Table::recover(
-            path,
-            checksum,
-            global_seqno,
-            TREE_ID,
-            cache,
-            descriptors,
-            pins_filter,
-            pins_index,
-        ) {
-            Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => {
-                return Err(Error::corrupt(format!("table {} is missing", listed.id)));
-            }
-            opened => opened.map_err(table_error)?,
-        };
+        check_section_count(&path).map_err(failed)?;
+        let table = recover(&self.cache, pins_filter, pins_index)?;
+        let uncached = is_too_large(chunks::largest_value_bytes(&table), &self.cache)
+            .then(|| recover(&self.no_cache, false, false))
+            .transpose()?;
         let is_counted = listed.is_counted || table.tombstone_count() == 0;
         if pins_index {
             self.pinned
@@ -258,6 +256,7 @@ impl TableFiles {
         let pinned = pins_index.then(|| Arc::clone(&self.pinned));
         Ok(Arc::new(Sstable {
             table,
+            uncached,
             garbage: listed.garbage.into(),
             is_counted: is_counted.into(),
             pinned,
@@ -438,24 +437,47 @@ pub(super) fn in_folder(error: Error, folder: &Path) -> Error {
 mod tests {
     use super::*;
 
+    fn value(first: u8, bytes: usize) -> Bytes {
+        (first..251).cycle().take(bytes).collect()
+    }
+
+    fn table_with(files: &TableFiles, values: &[(&'static str, &Bytes)]) -> Arc<Sstable> {
+        let mut writer = files.writer(0, u64::MAX);
+        for &(key, value) in values {
+            writer.write((key.into(), Some(value.clone()))).unwrap();
+        }
+        writer.finish().unwrap().remove(0)
+    }
+
+    fn get(table: &Sstable, key: &str) -> Bytes {
+        let entry = table.first_entry(Hashed::new(key.as_bytes())).unwrap();
+        table.value_of(entry.unwrap()).unwrap()
+    }
+
     #[test]
     fn a_large_value_does_not_fill_the_block_cache() {
         let folder = tempfile::tempdir().unwrap();
         let files = TableFiles::new(folder.path().to_owned(), 8 << 20);
-        let values = [("large", 4 << 20), ("medium", 512 << 10)]
-            .map(|(key, bytes)| (key, (0..251).cycle().take(bytes).collect::<Bytes>()));
-        let mut writer = files.writer(0, u64::MAX);
-        for (key, value) in values.clone() {
-            writer.write((key.into(), Some(value))).unwrap();
-        }
-        let table = writer.finish().unwrap().remove(0);
+        let (large, medium) = (value(0, 4 << 20), value(1, 512 << 10));
+        let table = table_with(&files, &[("large", &large), ("medium", &medium)]);
 
-        let [after_large, after_medium] = values.map(|(key, value)| {
-            let entry = table.first_entry(Hashed::new(key.as_bytes())).unwrap();
-            assert!(table.value_of(entry.unwrap()).unwrap() == value);
-            files.cache.size()
-        });
-        assert!(after_large < 256 << 10, "{after_large}");
-        assert!(after_medium >= 512 << 10, "{after_medium}");
+        assert!(get(&table, "large") == large);
+        assert!(files.cache.size() < 256 << 10);
+        assert!(get(&table, "medium") == medium);
+        assert!(files.cache.size() >= 512 << 10);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_large_value_comes_from_the_open_file_even_if_another_has_taken_its_name() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = TableFiles::new(folder.path().to_owned(), 8 << 20);
+        let large = value(0, 4 << 20);
+        let table = table_with(&files, &[("large", &large)]);
+        let other = table_with(&files, &[("large", &value(1, 4 << 20))]);
+        assert!(get(&table, "large") == large);
+
+        fs::rename(files.path(other.id()), files.path(table.id())).unwrap();
+        assert!(get(&table, "large") == large);
     }
 }
