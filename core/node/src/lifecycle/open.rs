@@ -103,10 +103,11 @@ pub(crate) async fn open_on(engine: Arc<dyn Engine>, settings: Settings, env: En
 /// Opens the engine: on disk if the settings have a path, else in memory.
 pub(crate) fn engine(settings: &Settings, env: &Env) -> Result<Arc<dyn Engine>> {
     Ok(match &settings.path {
-        Some(path) => Arc::new(DiskEngine::open(
-            path,
-            DiskSettings::new(settings, env.boot()),
-        )?),
+        Some(path) => {
+            let mut disk = DiskSettings::new(settings, env.boot());
+            disk.skipped_table_numbers = u32::try_from(env.random() >> 32).unwrap_or_default();
+            Arc::new(DiskEngine::open(path, disk)?)
+        }
         None => {
             let disk = MemoryDisk::faithful().limited_to(settings.memory().data);
             Arc::new(MemoryEngine::open(&disk, settings.durability)?)

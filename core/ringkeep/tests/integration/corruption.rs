@@ -382,6 +382,18 @@ async fn a_file_that_is_cut_or_gone_keeps_no_node_from_starting() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tables_of_two_nodes_have_different_names() {
+    let one = Lone::filled().await;
+    let other = Lone::filled().await;
+    let tables = fs::read_dir(one.whole.join("tables/tables")).unwrap();
+    let names: Vec<_> = tables.map(|entry| entry.unwrap().file_name()).collect();
+    assert!(!names.is_empty());
+    for name in names {
+        assert!(!other.whole.join("tables/tables").join(name).exists());
+    }
+}
+
 /// Whether an event names a range that contains the key.
 fn names(event: &str, key: &str) -> bool {
     let place = (

@@ -554,7 +554,7 @@ fn a_file_that_cannot_be_read_counts_as_damaged() {
     );
 
     let path = sample.with_unreadable(&files(&tables.join("tables"))[0]);
-    let lost = mend_closed(&path.join("tables")).unwrap();
+    let lost = mend_closed(&path.join("tables"), 0).unwrap();
     assert_eq!(lost[0].ranges, [all_bounds()]);
     assert!(!is_whole(Path::new(UNREADABLE), 0).unwrap());
     let broken = std::io::Error::from_raw_os_error(5);
@@ -613,6 +613,41 @@ fn a_damaged_count_of_sections_does_not_abort_the_process() {
     });
     let (lost, reported) = read_all(&open(path).unwrap(), "count");
     assert!(lost.iter().all(|number| names(&reported, *number)));
+}
+
+#[test]
+fn tables_that_are_copied_from_another_directory_replace_none() {
+    let sample = Sample::after(flushed);
+    copy_all(&sample.whole, &sample.used);
+    for (path, start) in [(&sample.whole, 100), (&sample.used, 200)] {
+        let mut settings = settings();
+        settings.skipped_table_numbers = start;
+        let engine = DiskEngine::open(path, settings).unwrap();
+        let mut batch = Batch::new();
+        batch.put(key(0), value(start));
+        engine.apply(batch).unwrap();
+        flushed(&engine);
+    }
+    copy_all(
+        &sample.used.join("tables/tables"),
+        &sample.whole.join("tables/tables"),
+    );
+    let engine = open(&sample.whole).unwrap();
+    assert_eq!(engine.get(&key(0)).unwrap(), Some(value(100)));
+}
+
+#[test]
+fn a_table_under_the_name_of_another_is_refused() {
+    let sample = Sample::after(|engine| {
+        engine.flush().unwrap();
+        put(engine, 0).unwrap();
+        flushed(engine);
+    });
+    let tables = files(&sample.whole.join("tables/tables"));
+    let path = sample.with(&tables[0], |bytes| *bytes = fs::read(&tables[1]).unwrap());
+    let refused = open(path).unwrap_err();
+    assert!(refused.message().contains("contains table"), "{refused}");
+    assert_eq!(files(&path.join("tables/tables")).len(), tables.len());
 }
 
 #[test]

@@ -91,6 +91,9 @@ pub struct DiskSettings {
     pub block_cache_bytes: u64,
     /// Id of the current boot of the machine (`Env::boot`), to detect reboots. Empty if unknown.
     pub boot: String,
+    /// How many table numbers a start leaves out. A node draws it at random, so that the new tables of two data
+    /// directories have different names, and a file that is copied from one to the other replaces none.
+    pub skipped_table_numbers: u32,
     table_bytes: u64,
     trim_step_bytes: u64,
     faults: file::Faults,
@@ -106,6 +109,7 @@ impl DiskSettings {
             memtable_bytes: settings.memory().memtable,
             block_cache_bytes: settings.memory().block_cache,
             boot: boot.to_owned(),
+            skipped_table_numbers: 0,
             // The filter and the index of a table are in memory while it is written.
             table_bytes: settings
                 .memory()

@@ -37,12 +37,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     };
     let dropped = Dropped::default();
     let folder = directory.path().join(TABLES);
-    let (tables, mut lost) = Tables::open(
-        folder,
-        settings.block_cache_bytes,
-        settings.table_bytes,
-        &mark_doubt,
-    )?;
+    let (tables, mut lost) = Tables::open(folder, &settings, &mark_doubt)?;
     if let Err(error) = remember_dropped(&tables, &dropped) {
         if error.kind() != ErrorKind::Corruption {
             return Err(error);

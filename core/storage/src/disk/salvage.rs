@@ -97,12 +97,12 @@ pub(super) fn salvage_open(table: &Table, draft: PathBuf, id: u64) -> Result<Sal
 ///
 /// # Errors
 /// `Io`, `StorageFull`; the table list is unchanged then.
-pub(super) fn mend_closed(folder: &Path) -> Result<Vec<Lost>> {
+pub(super) fn mend_closed(folder: &Path, skipped_numbers: u64) -> Result<Vec<Lost>> {
     let Some(mut list) = List::read(folder)? else {
         return Ok(Vec::new());
     };
     let files = folder.join(FILES);
-    let mut next = list.next_table;
+    let mut next = list.next_table.wrapping_add(skipped_numbers);
     let mut salvaged = Vec::new();
     for listed in list.tables() {
         let path = files.join(listed.id.to_string());

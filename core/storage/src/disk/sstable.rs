@@ -245,6 +245,13 @@ impl TableFiles {
         let pins_filter = pins_index && depth == 0;
         check_section_count(&path).map_err(failed)?;
         let table = recover(&self.cache, pins_filter, pins_index)?;
+        if table.id() != listed.id {
+            return Err(Error::corrupt(format!(
+                "the file {} contains table {}: put the right file back, or move this one elsewhere",
+                listed.id,
+                table.id()
+            )));
+        }
         let uncached = is_too_large(chunks::largest_value_bytes(&table), &self.cache)
             .then(|| recover(&self.no_cache, false, false))
             .transpose()?;
@@ -458,7 +465,8 @@ mod tests {
     fn a_large_value_does_not_fill_the_block_cache() {
         let folder = tempfile::tempdir().unwrap();
         let files = TableFiles::new(folder.path().to_owned(), 8 << 20);
-        let (large, medium) = (value(0, 4 << 20), value(1, 512 << 10));
+        let large = value(0, 4 << 20);
+        let medium = value(1, 512 << 10);
         let table = table_with(&files, &[("large", &large), ("medium", &medium)]);
 
         assert!(get(&table, "large") == large);

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::compaction::Exceptions;
-use super::compaction::{Compaction, depth};
+use super::DiskSettings;
+use super::compaction::{Compaction, Exceptions, depth};
 use super::directory::sync_directory;
 use super::list::List;
 use super::manifest::{self, FILES};
@@ -48,17 +48,17 @@ impl Tables {
     /// returned. `doubt` is called before any repair.
     pub(super) fn open(
         folder: PathBuf,
-        cache_bytes: u64,
-        table_bytes: u64,
+        settings: &DiskSettings,
         doubt: &dyn Fn() -> Result<()>,
     ) -> Result<(Self, Vec<Lost>)> {
         manifest::check(&folder)?;
-        let files = TableFiles::new(folder.join(FILES), cache_bytes);
+        let files = TableFiles::new(folder.join(FILES), settings.block_cache_bytes);
+        let skipped_numbers = u64::from(settings.skipped_table_numbers);
         let (view, lost) = match load(&folder, &files) {
             Err(error) if error.kind() == ErrorKind::Corruption => {
                 check_files_folder(&folder)?;
                 doubt()?;
-                let lost = salvage::mend_closed(&folder)?;
+                let lost = salvage::mend_closed(&folder, skipped_numbers)?;
                 if lost.is_empty() {
                     return Err(error);
                 }
@@ -66,6 +66,7 @@ impl Tables {
             }
             opened => (opened?, Vec::new()),
         };
+        files.next.fetch_add(skipped_numbers, Ordering::AcqRel);
         manifest::keep_spare(&folder);
         manifest::remove_unlisted(&folder, &view.iter().map(|table| table.id()).collect());
         let listing = Mutex::new(view.number);
@@ -73,7 +74,7 @@ impl Tables {
         Ok((
             Self {
                 folder,
-                table_bytes,
+                table_bytes: settings.table_bytes,
                 files,
                 view,
                 listing,
