@@ -636,18 +636,39 @@ fn tables_that_are_copied_from_another_directory_replace_none() {
     assert_eq!(engine.get(&key(0)).unwrap(), Some(value(100)));
 }
 
-#[test]
-fn a_table_under_the_name_of_another_is_refused() {
+/// The first table has all keys, and the second one a key again.
+fn with_two_tables() -> (Sample, Vec<PathBuf>) {
     let sample = Sample::after(|engine| {
         engine.flush().unwrap();
         put(engine, 0).unwrap();
         flushed(engine);
     });
     let tables = files(&sample.whole.join("tables/tables"));
-    let path = sample.with(&tables[0], |bytes| *bytes = fs::read(&tables[1]).unwrap());
-    let refused = open(path).unwrap_err();
+    (sample, tables)
+}
+
+#[test]
+fn a_start_refuses_a_table_under_the_name_of_another_and_changes_nothing() {
+    let (sample, tables) = with_two_tables();
+    let second = fs::read(&tables[1]).unwrap();
+    fs::rename(&tables[0], &tables[1]).unwrap();
+    let refused = open(&sample.whole).unwrap_err();
     assert!(refused.message().contains("contains table"), "{refused}");
-    assert_eq!(files(&path.join("tables/tables")).len(), tables.len());
+
+    fs::rename(&tables[1], &tables[0]).unwrap();
+    fs::write(&tables[1], second).unwrap();
+    let engine = open(&sample.whole).unwrap();
+    assert_eq!(read_all(&engine, "put back"), (Vec::new(), Vec::new()));
+}
+
+#[test]
+fn a_table_that_another_one_overwrites_counts_as_lost() {
+    let (sample, tables) = with_two_tables();
+    let engine = open(&sample.whole).unwrap();
+    fs::copy(&tables[1], &tables[0]).unwrap();
+    engine.shared.suspect_damage();
+    let reported = wait(engine.damaged());
+    assert!((0..COUNT).all(|number| names(&reported, number)));
 }
 
 #[test]

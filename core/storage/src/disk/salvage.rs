@@ -41,6 +41,16 @@ pub(super) struct SalvagedTable {
 }
 
 impl SalvagedTable {
+    /// A table of which nothing is left. `whole` bounds its keys.
+    fn unreadable(id: u64, place: String, whole: Bounds) -> Self {
+        let ranges = vec![whole];
+        Self {
+            id,
+            by: None,
+            lost: Lost { place, ranges },
+        }
+    }
+
     /// Moves the replacement into the table folder, and returns its entry for the list. Can be repeated.
     pub(super) fn enter(&self, folder: &Path) -> Result<Option<Listed>> {
         if let Some((listed, draft)) = &self.by {
@@ -83,14 +93,31 @@ pub(super) fn salvage_open(table: &Table, draft: PathBuf, id: u64) -> Result<Sal
         from: Bytes::copy_from_slice(range.min()),
         to: after(range.max()),
     };
-    let (blocks, complete) = sound_blocks(&table.path)?;
     let place = format!("table {} is damaged", table.path.display());
+    if number_in(&table.path)?.is_some_and(|number| number != table.id()) {
+        return Ok(SalvagedTable::unreadable(table.id(), place, whole));
+    }
+    let (blocks, complete) = sound_blocks(&table.path)?;
     if complete {
         let items =
             Scanner::new(&table.path, blocks, CompressionType::None, 0).map_err(table_error)?;
         return write(table.id(), items, whole, place, draft, id);
     }
     write(table.id(), table.range(..), whole, place, draft, id)
+}
+
+/// Refuses a table under the name of another one. A salvage would delete it, although it may be the only copy.
+pub(super) fn check_names(folder: &Path) -> Result<()> {
+    for listed in List::read(folder)?.iter().flat_map(List::tables) {
+        let path = folder.join(FILES).join(listed.id.to_string());
+        if let Some(other) = number_in(&path)?.filter(|number| *number != listed.id) {
+            return Err(Error::corrupt(format!(
+                "the file {} contains table {other}: put the right file back, or move this one elsewhere",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Salvages all tables that cannot be opened, and updates the table list.
@@ -106,21 +133,13 @@ pub(super) fn mend_closed(folder: &Path, skipped_numbers: u64) -> Result<Vec<Los
     let mut salvaged = Vec::new();
     for listed in list.tables() {
         let path = files.join(listed.id.to_string());
-        if opens(&path)? {
+        if number_in(&path)?.is_some() {
             continue;
         }
         let place = format!("table {} is damaged and cannot be opened", path.display());
         let (blocks, complete) = sound_blocks(&path)?;
         if blocks == 0 {
-            let lost = Lost {
-                place,
-                ranges: vec![all_bounds()],
-            };
-            salvaged.push(SalvagedTable {
-                id: listed.id,
-                by: None,
-                lost,
-            });
+            salvaged.push(SalvagedTable::unreadable(listed.id, place, all_bounds()));
             continue;
         }
         let items = Scanner::new(&path, blocks, CompressionType::None, 0).map_err(table_error)?;
@@ -150,8 +169,8 @@ pub(super) fn draft(folder: &Path, id: u64) -> PathBuf {
     folder.join(format!(".tmp-table-{id}"))
 }
 
-/// Whether a table file can be opened. The position in the tree does not matter for this.
-fn opens(path: &Path) -> Result<bool> {
+/// The number that a table was written with, or `None` if its file cannot be opened.
+fn number_in(path: &Path) -> Result<Option<u64>> {
     let cache = Arc::new(Cache::with_capacity_bytes(0));
     let global_seqno = 0;
     let tree_id = 0;
@@ -171,10 +190,10 @@ fn opens(path: &Path) -> Result<bool> {
         )
     };
     match check_section_count(path).and_then(recover) {
-        Ok(_) => Ok(true),
-        Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => Ok(false),
+        Ok(table) => Ok(Some(table.id())),
+        Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => Ok(None),
         Err(error) => match table_error(error) {
-            error if error.kind() == ErrorKind::Corruption => Ok(false),
+            error if error.kind() == ErrorKind::Corruption => Ok(None),
             error => Err(error),
         },
     }

@@ -246,11 +246,7 @@ impl TableFiles {
         check_section_count(&path).map_err(failed)?;
         let table = recover(&self.cache, pins_filter, pins_index)?;
         if table.id() != listed.id {
-            return Err(Error::corrupt(format!(
-                "the file {} contains table {}: put the right file back, or move this one elsewhere",
-                listed.id,
-                table.id()
-            )));
+            return Err(Error::corrupt(format!("table {} was replaced", listed.id)));
         }
         let uncached = is_too_large(chunks::largest_value_bytes(&table), &self.cache)
             .then(|| recover(&self.no_cache, false, false))

@@ -57,6 +57,7 @@ impl Tables {
         let (view, lost) = match load(&folder, &files) {
             Err(error) if error.kind() == ErrorKind::Corruption => {
                 check_files_folder(&folder)?;
+                salvage::check_names(&folder)?;
                 doubt()?;
                 let lost = salvage::mend_closed(&folder, skipped_numbers)?;
                 if lost.is_empty() {
