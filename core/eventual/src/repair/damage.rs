@@ -1,14 +1,46 @@
 //! Marks the copies that may have lost data on a damaged disk, and has them repaired from other owners.
 
+use super::gc_participant::has_confirmed;
 use crate::Eventual;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_engines::Doubted;
 use ringkeep_peers::current;
-use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_storage::key::{Bounds, bucket_bounds, copy_bounds};
+use ringkeep_ring::{BucketSettings, Kind, Topology};
+use ringkeep_storage::engine::{Engine, Lost};
+use ringkeep_storage::key::{Bounds, after, bucket_bounds, copy_bounds};
 
 impl Eventual {
+    /// The damage at this start that may have uncovered deleted records, which a repair would spread. Once their
+    /// tombstones are collected, nothing tells them from writes that only this node has. The loss of a batch whose keys
+    /// are known is harmless: a delete and its collection are two batches, and either hides the record.
+    ///
+    /// # Errors
+    /// Errors of the engine.
+    pub fn reviving_loss(
+        engine: &dyn Engine,
+        topology: &Topology,
+        me: NodeNumber,
+    ) -> Result<Option<Lost>> {
+        let has_unknown_keys = |lost: &Lost| {
+            lost.ranges
+                .iter()
+                .any(|range| range.to != after(&range.from))
+        };
+        let Some(lost) = engine.lost_at_opening().into_iter().find(has_unknown_keys) else {
+            return Ok(None);
+        };
+        let is_replicated = |bucket: &BucketSettings| {
+            let mut partitions = topology.partition_ids();
+            partitions.any(|partition| is_elsewhere(topology, partition, bucket, me))
+        };
+        let buckets = topology.buckets.values();
+        let can_spread = buckets
+            .filter(|bucket| bucket.kind == Kind::Eventual)
+            .any(is_replicated);
+        Ok((can_spread && has_confirmed(engine)?).then_some(lost))
+    }
+
     /// Marks the copies with data in these damaged ranges as recovering.
     ///
     /// The disk may still have older versions of the lost records. The result asks to remove them where another

@@ -3,6 +3,8 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+use bytes::Bytes;
+
 use crate::Context;
 use crate::replica::{CopyRole, Settled};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -10,8 +12,26 @@ use ringkeep_base::ids::Time;
 use ringkeep_causality::{Collect, RecordHash};
 use ringkeep_peers::current;
 use ringkeep_ring::{Resolver, Topology};
-use ringkeep_storage::Batch;
+use ringkeep_storage::key::meta_key;
+use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::{Confirmation, GcRequest, Response, SettledItem};
+
+/// This meta key exists once the node has answered a request for a confirmation.
+const CONFIRMED: &str = "gc/confirmed";
+
+/// Whether other nodes may have collected a tombstone that hides an older record on this disk.
+pub(super) fn has_confirmed(engine: &dyn Engine) -> Result<bool> {
+    Ok(engine.get(&meta_key(CONFIRMED))?.is_some())
+}
+
+/// The batch to sync before a confirmation. Only the first one is not empty.
+fn confirmation_batch(engine: &dyn Engine) -> Result<Batch> {
+    let mut batch = Batch::new();
+    if !has_confirmed(engine)? {
+        batch.put(meta_key(CONFIRMED), Bytes::from_static(b"1"));
+    }
+    Ok(batch.freeing_space())
+}
 
 /// One node's answer for each key, and its clock after it looked.
 pub(super) struct GcReplies {
@@ -115,7 +135,7 @@ impl GcParticipant {
         if request.order.is_none() {
             // A power failure must not bring back an older record or a dropped copy.
             let engine = self.context.replica.engine();
-            let barrier = engine.apply(Batch::new())?;
+            let barrier = engine.apply(confirmation_batch(engine.as_ref())?)?;
             engine.synced(barrier).await?;
         }
         Ok(Response::Collected { answers, now })

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use crate::{NodeCore, archive};
-use ringkeep_base::error::Result;
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, PartitionId};
 use ringkeep_engines::{BucketEngine, Quarantine, damage_batch};
 use ringkeep_eventual::{Eventual, EventualDeps};
@@ -13,6 +13,9 @@ use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 use ringkeep_storage::Batch;
 use ringkeep_strong::{Strong, StrongDeps};
+
+/// An operator creates this file in the data directory to start although deleted keys may return.
+const ACCEPT_LOSS: &str = "ACCEPT_LOSS";
 
 /// The data of a member, and the tasks that keep it complete.
 #[derive(Debug)]
@@ -35,6 +38,7 @@ impl Serving {
         topology: &Topology,
         number: NodeNumber,
     ) -> Result<Self> {
+        refuse_reviving_loss(core, topology, number)?;
         let strong = open_strong(core, number)?;
         let eventual = open_eventual(core, topology, number).await?;
         if core.engine.opening().may_have_forgotten() {
@@ -99,6 +103,25 @@ pub(crate) fn engines(
     serving: &OnceLock<Serving>,
 ) -> impl Iterator<Item = Arc<dyn BucketEngine>> + use<> {
     serving.get().map(Serving::engines).into_iter().flatten()
+}
+
+/// Refuses a start that could bring deleted keys back. The file [`ACCEPT_LOSS`] allows one such start.
+fn refuse_reviving_loss(core: &NodeCore, topology: &Topology, number: NodeNumber) -> Result<()> {
+    let lost = Eventual::reviving_loss(core.engine.as_ref(), topology, number)?;
+    let (Some(lost), Some(directory)) = (lost, &core.settings.path) else {
+        return Ok(());
+    };
+    let consent = directory.join(ACCEPT_LOSS);
+    if std::fs::remove_file(&consent).is_ok() {
+        return Ok(());
+    }
+    Err(Error::corrupt(format!(
+        "{}; deleted keys of eventual buckets could return from this directory to all members: keep it, start a new \
+        node on an empty one, and remove this one from the cluster. If the others lack its data, create the file {} to \
+        start with what is left",
+        lost.place,
+        consent.display()
+    )))
 }
 
 fn open_strong(core: &NodeCore, number: NodeNumber) -> Result<Arc<Strong>> {

@@ -46,9 +46,8 @@ async fn stored<W: IntoFuture<Output = Result<Receipt>>>(env: &Env, write: impl 
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_space_of_deleted_keys_comes_back() {
-    let directory = tempfile::tempdir().unwrap();
+/// Three nodes that collect tombstones after a second.
+async fn collecting_cluster(directory: &Path) -> Cluster {
     let mut settings = Settings {
         partitions: 16,
         ..crate::eventual()
@@ -56,14 +55,63 @@ async fn the_space_of_deleted_keys_comes_back() {
     settings.limits.record_age_ms = 1_000;
     settings.timeouts.peer_ms = 2_000;
     settings.memory_bytes = 4 << 20;
-    let path = Some(directory.path().to_owned());
     let options = ClusterOptions {
         size: 3,
         n: 3,
-        path,
+        path: Some(directory.to_owned()),
         settings,
     };
-    let cluster = Cluster::start(options).await.unwrap();
+    Cluster::start(options).await.unwrap()
+}
+
+/// Kills a node, and deletes its tables and its log.
+async fn lose_data(cluster: &Cluster, directory: &Path, index: usize) {
+    cluster.kill(index).await.unwrap();
+    for folder in ["tables/tables", "log"] {
+        let folder = directory.join(format!("node-{index}")).join(folder);
+        for entry in std::fs::read_dir(folder).unwrap() {
+            std::fs::remove_file(entry.unwrap().path()).unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_loss_that_could_bring_deleted_keys_back_needs_an_operator() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = collecting_cluster(directory.path()).await;
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let node = cluster.node(0).unwrap();
+    let bucket = node.default_bucket();
+    stored(&env, || bucket.put("key", "value").w(3)).await;
+    // Before any collection, the node is repaired by itself.
+    lose_data(&cluster, directory.path(), 2).await;
+    cluster.restart(2).await.unwrap();
+    crate::until_healthy(&node).await;
+
+    stored(&env, || bucket.delete("key").w(3)).await;
+    let is_removed = |node: &Node| metric(node, "tombstone_gc_removed") > 0.0;
+    until(&env, "the tombstone is collected", || {
+        cluster.nodes().iter().flatten().any(is_removed)
+    })
+    .await;
+    lose_data(&cluster, directory.path(), 2).await;
+    for _ in 0..2 {
+        let refused = cluster.restart(2).await.unwrap_err();
+        assert!(refused.message().contains("ACCEPT_LOSS"), "{refused}");
+    }
+
+    let consent = directory.path().join("node-2/ACCEPT_LOSS");
+    std::fs::write(&consent, "").unwrap();
+    cluster.restart(2).await.unwrap();
+    assert!(!consent.exists());
+    crate::until_healthy(&node).await;
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_space_of_deleted_keys_comes_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = collecting_cluster(directory.path()).await;
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let bucket = cluster.node(0).unwrap().default_bucket();
     for number in 0..KEYS {
