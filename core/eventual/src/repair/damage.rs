@@ -8,31 +8,22 @@ use ringkeep_engines::Doubted;
 use ringkeep_peers::current;
 use ringkeep_ring::{BucketSettings, Kind, Topology};
 use ringkeep_storage::engine::{Engine, Lost};
-use ringkeep_storage::key::{Bounds, after, bucket_bounds, copy_bounds};
+use ringkeep_storage::key::{Bounds, bucket_bounds, copy_bounds};
 
 impl Eventual {
     /// The damage at this start that may have uncovered deleted records, which a repair would spread. Once their
-    /// tombstones are collected, nothing tells them from writes that only this node has. The loss of a batch whose keys
-    /// are known is harmless: a delete and its collection are two batches, and either hides the record.
+    /// tombstones are collected, nothing tells them from writes that only this node has.
     ///
     /// # Errors
     /// Errors of the engine.
-    pub fn reviving_loss(
-        engine: &dyn Engine,
-        topology: &Topology,
-        me: NodeNumber,
-    ) -> Result<Option<Lost>> {
-        let has_unknown_keys = |lost: &Lost| {
-            lost.ranges
-                .iter()
-                .any(|range| range.to != after(&range.from))
-        };
-        let Some(lost) = engine.lost_at_opening().into_iter().find(has_unknown_keys) else {
+    pub fn reviving_loss(engine: &dyn Engine, topology: &Topology) -> Result<Option<Lost>> {
+        let mut damages = engine.lost_at_opening().into_iter();
+        let Some(lost) = damages.find(|lost| !lost.ranges.is_empty()) else {
             return Ok(None);
         };
         let is_replicated = |bucket: &BucketSettings| {
             let mut partitions = topology.partition_ids();
-            partitions.any(|partition| is_elsewhere(topology, partition, bucket, me))
+            partitions.any(|partition| topology.owners(partition, bucket).len() > 1)
         };
         let buckets = topology.buckets.values();
         let can_spread = buckets

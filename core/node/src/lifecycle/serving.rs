@@ -38,7 +38,7 @@ impl Serving {
         topology: &Topology,
         number: NodeNumber,
     ) -> Result<Self> {
-        refuse_reviving_loss(core, topology, number)?;
+        refuse_reviving_loss(core, topology)?;
         let strong = open_strong(core, number)?;
         let eventual = open_eventual(core, topology, number).await?;
         if core.engine.opening().may_have_forgotten() {
@@ -105,16 +105,18 @@ pub(crate) fn engines(
     serving.get().map(Serving::engines).into_iter().flatten()
 }
 
-/// Refuses a start that could bring deleted keys back. The file [`ACCEPT_LOSS`] allows one such start.
-fn refuse_reviving_loss(core: &NodeCore, topology: &Topology, number: NodeNumber) -> Result<()> {
-    let lost = Eventual::reviving_loss(core.engine.as_ref(), topology, number)?;
-    let (Some(lost), Some(directory)) = (lost, &core.settings.path) else {
+/// Refuses a start that could bring deleted keys back. The file [`ACCEPT_LOSS`] counts only for the next start.
+fn refuse_reviving_loss(core: &NodeCore, topology: &Topology) -> Result<()> {
+    let Some(directory) = &core.settings.path else {
         return Ok(());
     };
     let consent = directory.join(ACCEPT_LOSS);
     if std::fs::remove_file(&consent).is_ok() {
         return Ok(());
     }
+    let Some(lost) = Eventual::reviving_loss(core.engine.as_ref(), topology)? else {
+        return Ok(());
+    };
     Err(Error::corrupt(format!(
         "{}; deleted keys of eventual buckets could return from this directory to all members: keep it, start a new \
         node on an empty one, and remove this one from the cluster. If the others lack its data, create the file {} to \

@@ -94,13 +94,17 @@ async fn a_loss_that_could_bring_deleted_keys_back_needs_an_operator() {
         cluster.nodes().iter().flatten().any(is_removed)
     })
     .await;
+    // A consent that a start did not need is gone.
+    let consent = directory.path().join("node-2/ACCEPT_LOSS");
+    cluster.kill(2).await.unwrap();
+    std::fs::write(&consent, "").unwrap();
+    cluster.restart(2).await.unwrap();
     lose_data(&cluster, directory.path(), 2).await;
     for _ in 0..2 {
         let refused = cluster.restart(2).await.unwrap_err();
         assert!(refused.message().contains("ACCEPT_LOSS"), "{refused}");
     }
 
-    let consent = directory.path().join("node-2/ACCEPT_LOSS");
     std::fs::write(&consent, "").unwrap();
     cluster.restart(2).await.unwrap();
     assert!(!consent.exists());

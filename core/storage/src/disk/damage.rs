@@ -196,6 +196,8 @@ impl Shared {
         let found = self.damage.state.look(|state| Arc::clone(&state.found));
         if let Older::Removed(exempt) = &older {
             self.remove_older(&found, exempt)?;
+            // After a power failure, the salvaged tables would otherwise show the older versions.
+            self.sync_log()?;
         }
         // After an error here, the open tables are still the ones to use, so a later attempt may succeed.
         self.settings

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -17,6 +18,7 @@ use super::{DiskEngine, DiskSettings};
 use crate::engine::{Batch, Engine, Lost, Older};
 use crate::key::{Bounds, after, all_bounds, meta_key};
 use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::settings::Durability;
 
 const COUNT: u32 = 40;
 /// Reading the start of this file fails with EIO, as on a broken sector.
@@ -385,7 +387,11 @@ fn older_values_reappear_only_if_no_owner_has_a_better_copy() {
         (Older::Removed(Vec::new()), None),
         (Older::Removed(vec![apart]), Some(value(8))),
     ] {
-        let engine = open(sample.with(&tables[1], |bytes| bytes[100] ^= 0x20)).unwrap();
+        let mut settings = settings();
+        settings.durability = Durability::Interval;
+        settings.sync_interval = Duration::from_secs(3_600);
+        let path = sample.with(&tables[1], |bytes| bytes[100] ^= 0x20);
+        let engine = DiskEngine::open(path, settings).unwrap();
         assert_eq!(
             engine.get(&key(8)).unwrap_err().kind(),
             ErrorKind::Corruption
@@ -393,6 +399,7 @@ fn older_values_reappear_only_if_no_owner_has_a_better_copy() {
         assert_eq!(wait(engine.damaged()).len(), 1);
         wait(engine.accept_damage(older.clone())).unwrap();
         assert_eq!(engine.get(&key(8)).unwrap(), left, "{older:?}");
+        assert_eq!(engine.shared.log.synced(), engine.shared.log.applied());
         let odd = (1..COUNT)
             .step_by(2)
             .filter(|n| engine.get(&key(*n)).unwrap() == Some(value(*n)));
