@@ -631,7 +631,8 @@ pub trait Engine: Send + Sync + fmt::Debug {
     }
 
     /// Continues without the data that `damaged` reported. Call it once the affected copies are durably
-    /// marked as incomplete. Resolves when the damaged tables have been replaced.
+    /// marked as incomplete. Resolves when the damaged tables have been replaced, or when further damage prevents
+    /// that. Then `damaged` reports them again.
     ///
     /// # Errors
     /// `Closed`, or the error that prevented the replacement.

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use super::background::RETRY_PAUSE;
 use super::salvage::SalvagedTable;
 use super::shared::{Shared, Status};
-use super::view::{range as entries_of, without};
+use super::tables::Replacements;
+use super::view::range as entries_of;
 use crate::engine::{Batch, Lost, Older};
 use crate::key::{Bounds, ENGINE};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -81,6 +82,14 @@ impl Damage {
         })
     }
 
+    /// Forgets the damage that was found, and wakes the caller that has accepted it.
+    fn end_repair(&self) {
+        self.state.change(|state| {
+            state.found = Arc::default();
+            state.accepted = None;
+        });
+    }
+
     /// Fails all waiters, because the engine stops.
     pub(super) fn end(&self, error: Error) {
         self.state.change(|state| state.failure = Some(error));
@@ -140,7 +149,8 @@ impl Shared {
         self.request_merge();
     }
 
-    /// Accepts the reported loss and waits until the damaged tables are replaced.
+    /// Accepts the reported loss and waits until the damaged tables are replaced. If further damage prevents that, they
+    /// are reported again.
     pub(super) async fn accept_damage(&self, older: Older) -> Result<()> {
         let accepted = self.damage.state.change(|state| {
             state.accepted = (state.reported && !state.found.is_empty()).then_some(older);
@@ -152,7 +162,7 @@ impl Shared {
         self.request_merge();
         let ended = |state: &State| match &state.failure {
             Some(error) => Some(Err(error.clone())),
-            None => state.found.is_empty().then_some(Ok(())),
+            None => state.accepted.is_none().then_some(Ok(())),
         };
         self.damage.state.wait(ended).await
     }
@@ -194,17 +204,25 @@ impl Shared {
             return Ok(false);
         };
         let found = self.damage.state.look(|state| Arc::clone(&state.found));
-        if let Older::Removed(exempt) = &older {
-            self.remove_older(&found, exempt)?;
-            // After a power failure, the salvaged tables would otherwise show the older versions.
-            self.sync_log()?;
-        }
         // After an error here, the open tables are still the ones to use, so a later attempt may succeed.
         self.settings
             .faults
             .of_open()
             .map_err(|error| Error::io("tables", error))?;
-        self.tables.replace(&found)?;
+        let replacements = self.tables.open_salvaged(&found)?;
+        if let Older::Removed(exempt) = &older {
+            match self.remove_older(&found, &replacements, exempt) {
+                // Another table is damaged, too. The next check finds all, and reports them together.
+                Err(error) if error.kind() == ErrorKind::Corruption => {
+                    replacements.discard();
+                    self.damage.end_repair();
+                    self.suspect_damage();
+                    return Ok(false);
+                }
+                removed => removed?,
+            }
+        }
+        self.tables.replace(&replacements)?;
         // A lost tombstone uncovers an older value.
         self.gaps.clear();
         // A damaged table may have contained the markers of dropped ranges.
@@ -219,9 +237,7 @@ impl Shared {
             self.damage.end(error.clone());
             return Err(error);
         }
-        self.damage
-            .state
-            .change(|state| state.found = Arc::default());
+        self.damage.end_repair();
         self.store_suspicion();
         Ok(true)
     }
@@ -243,15 +259,19 @@ impl Shared {
 
     /// Deletes older versions of lost keys, except in the ranges `exempt`. Only keys that cannot be read count
     /// as lost. No concurrent write is deleted: a writer reads the key first, which fails until the repair.
-    fn remove_older(&self, found: &[SalvagedTable], exempt: &[Bounds]) -> Result<()> {
-        let damaged: Vec<u64> = found.iter().map(|salvaged| salvaged.id).collect();
-        let others = without(&self.tables.view().all, &damaged);
+    fn remove_older(
+        &self,
+        found: &[SalvagedTable],
+        replacements: &Replacements,
+        exempt: &[Bounds],
+    ) -> Result<()> {
+        let repaired = replacements.applied_to(&self.tables.view().all);
         for range in found.iter().flat_map(|salvaged| &salvaged.lost.ranges) {
             let to = range.to.clone().min(Bytes::from_static(&[ENGINE]));
             if range.from >= to {
                 continue;
             }
-            let mut below = entries_of(&others, &range.from, &to)?;
+            let mut below = entries_of(&repaired, &range.from, &to)?;
             let mut batch = Batch::new();
             while let Some((key, _)) = below.next()? {
                 let stays = exempt
@@ -270,6 +290,7 @@ impl Shared {
             }
             self.apply(&batch)?;
         }
-        Ok(())
+        // After a power failure, the salvaged tables would otherwise show the older versions.
+        self.sync_log()
     }
 }

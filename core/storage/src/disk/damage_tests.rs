@@ -408,6 +408,57 @@ fn older_values_reappear_only_if_no_owner_has_a_better_copy() {
     }
 }
 
+/// An older table with many blocks, below one that deletes its first key. Returns a copy in which the delete is
+/// damaged, and this byte of the older table, and the number of the newer table.
+fn with_damage_below_a_damaged_delete(offset: usize) -> (Sample, u64) {
+    let sample = Sample::after(|engine| {
+        let mut batch = Batch::new();
+        (COUNT..500).for_each(|number| batch.put(key(number), value(number)));
+        engine.apply(batch).unwrap();
+        engine.flush().unwrap();
+        let mut batch = Batch::new();
+        batch.delete(key(0));
+        batch.put(key(1), value(1));
+        engine.apply(batch).unwrap();
+        flushed(engine);
+    });
+    let tables = files(&sample.whole.join("tables/tables"));
+    assert_eq!(tables.len(), 2);
+    sample.with(&tables[0], |bytes| bytes[offset] ^= 1);
+    let name = tables[1].file_name().unwrap();
+    let newer = sample.used.join("tables/tables").join(name);
+    let mut bytes = fs::read(&newer).unwrap();
+    bytes[50] ^= 1;
+    fs::write(newer, bytes).unwrap();
+    (sample, name.to_str().unwrap().parse().unwrap())
+}
+
+#[test]
+fn a_deleted_key_does_not_return_from_another_damaged_table() {
+    let (sample, _) = with_damage_below_a_damaged_delete(10_000);
+    let engine = open(&sample.used).unwrap();
+    engine.shared.suspect_damage();
+    assert_eq!(wait(engine.damaged()).len(), 2);
+    wait(engine.accept_damage(Older::Removed(Vec::new()))).unwrap();
+    assert_eq!(engine.get(&key(0)).unwrap(), None);
+}
+
+#[test]
+fn a_repair_that_meets_further_damage_begins_again_with_all_of_it() {
+    let (sample, newer) = with_damage_below_a_damaged_delete(1_000);
+    let engine = open(&sample.used).unwrap();
+    engine.shared.suspect_table(newer);
+    for tables in [1, 2] {
+        assert_eq!(wait(engine.damaged()).len(), tables);
+        wait(engine.accept_damage(Older::Removed(Vec::new()))).unwrap();
+    }
+    assert_eq!(engine.get(&key(0)).unwrap(), None);
+    assert_eq!(
+        files(&sample.used.join("tables/tables")).len(),
+        engine.shared.tables.view().tables
+    );
+}
+
 #[test]
 fn damaged_tables_are_replaced_even_if_the_first_attempt_fails() {
     // Enough values for several blocks, so that a part of the table can be salvaged.

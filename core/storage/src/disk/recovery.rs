@@ -44,7 +44,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         }
         mark_doubt()?;
         let salvaged = tables.find_damage(&|_| true)?;
-        tables.replace(&salvaged)?;
+        tables.replace(&tables.open_salvaged(&salvaged)?)?;
         lost.extend(salvaged.into_iter().map(|salvaged| salvaged.lost));
         remember_dropped(&tables, &dropped)?;
     }

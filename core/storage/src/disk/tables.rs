@@ -1,7 +1,7 @@
 //! The on-disk tables of an engine. Each flush and each step of compaction writes a new table list, and then
 //! publishes a new view. The list also stores the last flushed batch, which is where log replay starts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -249,27 +249,46 @@ impl Tables {
         Ok(salvaged)
     }
 
-    /// Replaces damaged tables by their salvaged versions. Can be repeated after an error.
-    pub(super) fn replace(&self, salvaged: &[SalvagedTable]) -> Result<()> {
-        let mut replacements = Vec::new();
+    /// Opens the salvaged versions of damaged tables. Can be repeated.
+    pub(super) fn open_salvaged(&self, salvaged: &[SalvagedTable]) -> Result<Replacements> {
+        let mut replacements = BTreeMap::new();
         for table in salvaged {
             let replacement = match table.enter(&self.folder)? {
                 Some(listed) => Some(self.files.open(&listed, UNPINNED_DEPTH)?),
                 None => None,
             };
-            replacements.push((table.id, replacement));
+            replacements.insert(table.id, replacement);
         }
         sync_directory(&self.folder.join(FILES))?;
-        let replaced =
-            |table: &Arc<Sstable>| match replacements.iter().find(|(id, _)| *id == table.id()) {
-                Some((_, replacement)) => replacement.clone(),
-                None => Some(Arc::clone(table)),
-            };
-        self.change(Lsn(0), |runs| {
-            runs.iter()
-                .map(|run| run.iter().filter_map(replaced).collect())
-                .collect()
-        })
+        Ok(Replacements(replacements))
+    }
+
+    /// Replaces damaged tables. Can be repeated after an error.
+    pub(super) fn replace(&self, replacements: &Replacements) -> Result<()> {
+        self.change(Lsn(0), |runs| replacements.applied_to(runs))
+    }
+}
+
+/// For the number of each damaged table, what is left of it.
+pub(super) struct Replacements(BTreeMap<u64, Option<Arc<Sstable>>>);
+
+impl Replacements {
+    /// The runs without their damage.
+    pub(super) fn applied_to(&self, runs: &[Run]) -> Vec<Run> {
+        let replaced = |table: &Arc<Sstable>| match self.0.get(&table.id()) {
+            Some(replacement) => replacement.clone(),
+            None => Some(Arc::clone(table)),
+        };
+        runs.iter()
+            .map(|run| run.iter().filter_map(replaced).collect())
+            .collect()
+    }
+
+    /// Deletes the salvaged versions. The damaged tables stay.
+    pub(super) fn discard(self) {
+        for table in self.0.values().flatten() {
+            table.delete();
+        }
     }
 }
 
