@@ -204,25 +204,13 @@ impl Shared {
             return Ok(false);
         };
         let found = self.damage.state.look(|state| Arc::clone(&state.found));
-        // After an error here, the open tables are still the ones to use, so a later attempt may succeed.
-        self.settings
-            .faults
-            .of_open()
-            .map_err(|error| Error::io("tables", error))?;
-        let replacements = self.tables.open_salvaged(&found)?;
-        if let Older::Removed(exempt) = &older {
-            match self.remove_older(&found, &replacements, exempt) {
-                // Another table is damaged, too. The next check finds all, and reports them together.
-                Err(error) if error.kind() == ErrorKind::Corruption => {
-                    replacements.discard();
-                    self.damage.end_repair();
-                    self.suspect_damage();
-                    return Ok(false);
-                }
-                removed => removed?,
+        self.replace_damaged(&found, &older).inspect_err(|error| {
+            // Another table or a salvaged one is damaged, too. The next check finds all, and reports them together.
+            if error.kind() == ErrorKind::Corruption {
+                self.damage.end_repair();
+                self.suspect_damage();
             }
-        }
-        self.tables.replace(&replacements)?;
+        })?;
         // A lost tombstone uncovers an older value.
         self.gaps.clear();
         // A damaged table may have contained the markers of dropped ranges.
@@ -240,6 +228,19 @@ impl Shared {
         self.damage.end_repair();
         self.store_suspicion();
         Ok(true)
+    }
+
+    /// After an error, the damaged tables are still the ones in use, so a later attempt may succeed.
+    fn replace_damaged(&self, found: &[SalvagedTable], older: &Older) -> Result<()> {
+        self.settings
+            .faults
+            .of_open()
+            .map_err(|error| Error::io("tables", error))?;
+        let replacements = self.tables.open_salvaged(found)?;
+        if let Older::Removed(exempt) = older {
+            self.remove_older(found, &replacements, exempt)?;
+        }
+        self.tables.replace(&replacements)
     }
 
     /// Repeats a step while the process lacks file descriptors or memory, or the disk lacks space. Returns other

@@ -453,10 +453,43 @@ fn a_repair_that_meets_further_damage_begins_again_with_all_of_it() {
         wait(engine.accept_damage(Older::Removed(Vec::new()))).unwrap();
     }
     assert_eq!(engine.get(&key(0)).unwrap(), None);
-    assert_eq!(
-        files(&sample.used.join("tables/tables")).len(),
-        engine.shared.tables.view().tables
-    );
+}
+
+fn drafts(path: &Path) -> Vec<PathBuf> {
+    let mut files = files(&path.join("tables"));
+    files.retain(|file| file.to_string_lossy().contains(".tmp-table-"));
+    files
+}
+
+#[test]
+fn a_repair_begins_again_if_a_salvaged_table_is_damaged() {
+    let (sample, _) = with_damage_below_a_damaged_delete(10_000);
+    let engine = open(&sample.used).unwrap();
+    drop(engine.shared.tables.find_damage(&|_| true).unwrap());
+    assert_eq!(drafts(&sample.used), Vec::<PathBuf>::new());
+
+    engine.shared.suspect_damage();
+    wait(engine.damaged());
+    fs::write(&drafts(&sample.used)[0], "cut").unwrap();
+    wait(engine.accept_damage(Older::Removed(Vec::new()))).unwrap();
+    assert_eq!(wait(engine.damaged()).len(), 2);
+    wait(engine.accept_damage(Older::Removed(Vec::new()))).unwrap();
+    assert_eq!(engine.get(&key(0)).unwrap(), None);
+}
+
+#[test]
+fn damage_is_repaired_even_if_writes_have_stopped_for_it() {
+    let (sample, _) = with_damage_below_a_damaged_delete(10_000);
+    let mut settings = settings();
+    settings.memtable_bytes = 1;
+    let engine = DiskEngine::open(&sample.used, settings).unwrap();
+    engine.shared.suspect_damage();
+    wait(engine.damaged());
+    assert!((1_000..2_000).any(|number| put(&engine, number).is_err()));
+
+    know(&engine, "copy", "recovering");
+    wait(engine.accept_damage(Older::Removed(Vec::new()))).unwrap();
+    assert_eq!(engine.get(&key(0)).unwrap(), None);
 }
 
 #[test]

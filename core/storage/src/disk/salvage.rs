@@ -35,9 +35,25 @@ pub(super) struct SalvagedTable {
     /// Number of the damaged table.
     pub(super) id: u64,
     /// The replacement and its temporary file; `None` if nothing was readable.
-    by: Option<(Listed, PathBuf)>,
+    by: Option<(Listed, Draft)>,
     /// The key ranges that could not be read.
     pub(super) lost: Lost,
+}
+
+/// The temporary file of a replacement. It is deleted unless it has been moved.
+#[derive(Debug)]
+pub(super) struct Draft(PathBuf);
+
+impl Draft {
+    pub(super) fn new(folder: &Path, id: u64) -> Self {
+        Self(folder.join(format!(".tmp-table-{id}")))
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        let _moved = fs::remove_file(&self.0);
+    }
 }
 
 impl SalvagedTable {
@@ -53,11 +69,14 @@ impl SalvagedTable {
 
     /// Moves the replacement into the table folder, and returns its entry for the list. Can be repeated.
     pub(super) fn enter(&self, folder: &Path) -> Result<Option<Listed>> {
-        if let Some((listed, draft)) = &self.by {
+        if let Some((listed, Draft(draft))) = &self.by {
             let to = folder.join(FILES).join(listed.id.to_string());
             match ringkeep_platform::files::rename(draft, &to) {
                 // An earlier attempt has moved it.
                 Err(error) if error.kind() == IoErrorKind::NotFound && to.exists() => {}
+                Err(error) if error.kind() == IoErrorKind::NotFound => {
+                    return Err(Error::corrupt(format!("{} is missing", draft.display())));
+                }
                 moved => moved.map_err(|error| Error::io(to.display(), error))?,
             }
         }
@@ -87,7 +106,7 @@ fn checksum_of(path: &Path) -> io::Result<u128> {
 }
 
 /// Salvages a damaged table that is open. Writes the readable entries to `draft`, as table `id`.
-pub(super) fn salvage_open(table: &Table, draft: PathBuf, id: u64) -> Result<SalvagedTable> {
+pub(super) fn salvage_open(table: &Table, draft: Draft, id: u64) -> Result<SalvagedTable> {
     let range = &table.metadata.key_range;
     let whole = Bounds {
         from: Bytes::copy_from_slice(range.min()),
@@ -150,7 +169,7 @@ pub(super) fn mend_closed(folder: &Path, skipped_numbers: u64) -> Result<Vec<Los
             items.chain(end),
             all_bounds(),
             place,
-            draft(folder, next),
+            Draft::new(folder, next),
             next,
         )?);
         next += 1;
@@ -162,11 +181,6 @@ pub(super) fn mend_closed(folder: &Path, skipped_numbers: u64) -> Result<Vec<Los
     list.next_table = next;
     list.write(folder)?;
     Ok(salvaged.into_iter().map(|salvaged| salvaged.lost).collect())
-}
-
-/// Path of the temporary file for a replacement table.
-pub(super) fn draft(folder: &Path, id: u64) -> PathBuf {
-    folder.join(format!(".tmp-table-{id}"))
 }
 
 /// The number that a table was written with, or `None` if its file cannot be opened.
@@ -232,13 +246,11 @@ fn write(
     items: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
     whole: Bounds,
     place: String,
-    draft: PathBuf,
+    draft: Draft,
     id: u64,
 ) -> Result<SalvagedTable> {
-    // Remove the leftover of an earlier attempt.
-    let _none = fs::remove_file(&draft);
-    let mut writer = Writer::new(draft.clone(), id, 0).map_err(write_error)?;
-    ringkeep_platform::files::inherit_owner(&draft);
+    let mut writer = Writer::new(draft.0.clone(), id, 0).map_err(write_error)?;
+    ringkeep_platform::files::inherit_owner(&draft.0);
     let mut ranges = Vec::new();
     let mut from = whole.from;
     // Unreadable blocks since the last whole value, which ends before `from`.

@@ -232,7 +232,7 @@ impl Shared {
     }
 
     pub(super) fn apply(&self, batch: &Batch) -> Result<Lsn> {
-        if !self.log.reserve.is_spent() || !batch.uses_reserve() {
+        if self.is_behind() && !self.may_end_stall(batch) {
             self.admit()?;
         }
 
@@ -264,6 +264,11 @@ impl Shared {
             self.notify(|_| {});
         }
         Ok(lsn)
+    }
+
+    /// Whether flushes may be waiting for this batch: it frees a full disk, or belongs to the repair of damage.
+    fn may_end_stall(&self, batch: &Batch) -> bool {
+        batch.uses_reserve() && (self.log.reserve.is_spent() || self.damage.is_pending())
     }
 
     fn log_bytes_max(&self) -> u64 {

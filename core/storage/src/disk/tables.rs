@@ -11,7 +11,7 @@ use super::compaction::{Compaction, Exceptions, depth};
 use super::directory::sync_directory;
 use super::list::List;
 use super::manifest::{self, FILES};
-use super::salvage::{self, SalvagedTable};
+use super::salvage::{self, Draft, SalvagedTable};
 use super::sstable::RunWriter;
 use super::sstable::{PARTITIONED_DEPTH, Sstable, TableFiles, in_folder};
 use super::table::Entry;
@@ -241,7 +241,7 @@ impl Tables {
                 let id = self.files.new_id();
                 salvaged.push(salvage::salvage_open(
                     table,
-                    salvage::draft(&self.folder, id),
+                    Draft::new(&self.folder, id),
                     id,
                 )?);
             }
@@ -282,13 +282,6 @@ impl Replacements {
         runs.iter()
             .map(|run| run.iter().filter_map(replaced).collect())
             .collect()
-    }
-
-    /// Deletes the salvaged versions. The damaged tables stay.
-    pub(super) fn discard(self) {
-        for table in self.0.values().flatten() {
-            table.delete();
-        }
     }
 }
 
