@@ -204,13 +204,15 @@ impl Shared {
             return Ok(false);
         };
         let found = self.damage.state.look(|state| Arc::clone(&state.found));
-        self.replace_damaged(&found, &older).inspect_err(|error| {
+        if let Err(error) = self.replace_damaged(&found, &older) {
             // Another table or a salvaged one is damaged, too. The next check finds all, and reports them together.
             if error.kind() == ErrorKind::Corruption {
+                self.tables.discard_salvaged(&found)?;
                 self.damage.end_repair();
                 self.suspect_damage();
             }
-        })?;
+            return Err(error);
+        }
         // A lost tombstone uncovers an older value.
         self.gaps.clear();
         // A damaged table may have contained the markers of dropped ranges.

@@ -30,6 +30,8 @@ mod ranges;
 mod reading;
 mod reclaim;
 mod recovery;
+#[cfg(test)]
+mod repair_tests;
 mod replay;
 mod reserve;
 mod runs;

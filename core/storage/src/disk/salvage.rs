@@ -67,6 +67,10 @@ impl SalvagedTable {
         }
     }
 
+    pub(super) fn replacement_id(&self) -> Option<u64> {
+        self.by.as_ref().map(|(listed, _)| listed.id)
+    }
+
     /// Moves the replacement into the table folder, and returns its entry for the list. Can be repeated.
     pub(super) fn enter(&self, folder: &Path) -> Result<Option<Listed>> {
         if let Some((listed, Draft(draft))) = &self.by {

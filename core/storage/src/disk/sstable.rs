@@ -207,9 +207,15 @@ impl TableFiles {
     }
 
     /// Closes the file of a table. The next read opens it again.
-    pub(super) fn release(&self, table: &Sstable) {
-        self.descriptors
-            .remove_for_table(&(TREE_ID, table.id()).into());
+    pub(super) fn release(&self, id: u64) {
+        self.descriptors.remove_for_table(&(TREE_ID, id).into());
+    }
+
+    /// Deletes the file of a table that no list names and nobody reads. If that fails, the next start does it.
+    pub(super) fn remove(&self, id: u64) {
+        // An open file would keep its space.
+        self.release(id);
+        let _stays = fs::remove_file(self.path(id));
     }
 
     fn path(&self, id: u64) -> PathBuf {

@@ -104,7 +104,7 @@ impl Tables {
     /// Closes the files of all tables. On Windows, they would keep their directory from being moved or deleted.
     pub(super) fn release_files(&self) {
         for table in self.view().iter() {
-            self.files.release(table);
+            self.files.release(table.id());
         }
     }
 
@@ -261,6 +261,16 @@ impl Tables {
         }
         sync_directory(&self.folder.join(FILES))?;
         Ok(Replacements(replacements))
+    }
+
+    /// Deletes the files that `open_salvaged` has moved among the tables. Can be repeated after an error.
+    pub(super) fn discard_salvaged(&self, salvaged: &[SalvagedTable]) -> Result<()> {
+        // After a failed `replace`, the list on disk may name them.
+        self.save()?;
+        for id in salvaged.iter().filter_map(SalvagedTable::replacement_id) {
+            self.files.remove(id);
+        }
+        Ok(())
     }
 
     /// Replaces damaged tables. Can be repeated after an error.

@@ -1,5 +1,5 @@
 //! Tests of the disk engine: directory lock, foreign files, recovery, full and failing disks, dropped ranges.
-//! Tests of damaged files are in `damage_tests`.
+//! Tests of damaged files are in `damage_tests` and `repair_tests`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
