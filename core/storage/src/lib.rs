@@ -13,7 +13,6 @@ mod merge;
 #[cfg(test)]
 mod model_tests;
 mod tree_key;
-mod unreadable;
 
 pub use disk::{DiskEngine, DiskSettings};
 pub use engine::{

@@ -182,6 +182,11 @@ impl StrongDeps {
         self.engine.as_ref()
     }
 
+    /// Whether other owners should take over the shards that this node leads, because of its disk or its clock.
+    fn is_unfit(&self) -> bool {
+        self.lease.runs_out() || self.has_wrong_clock() || self.engine().stats().is_unreadable
+    }
+
     /// Whether this node should not lead, because of its clock.
     fn has_wrong_clock(&self) -> bool {
         self.has_wrong_clock.load(Ordering::Acquire)

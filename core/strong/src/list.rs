@@ -58,6 +58,11 @@ impl Leader {
     /// `QuorumUnavailable` if this node no longer leads a shard, `Timeout`, and errors from the
     /// storage engine.
     pub async fn list(self: &Arc<Self>, listing: &Listing, deadline: Deadline) -> Result<Listed> {
+        let page = self.read_page(listing, deadline).await;
+        page.map_err(|error| self.as_outage(error, listing.bucket))
+    }
+
+    async fn read_page(self: &Arc<Self>, listing: &Listing, deadline: Deadline) -> Result<Listed> {
         let mut cursors = self.cursors(listing)?;
 
         let mut page = Listed {

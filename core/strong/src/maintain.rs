@@ -193,7 +193,7 @@ impl Maintenance {
             if !has_strong_buckets && !must_sweep && work.due.is_empty() {
                 continue;
             }
-            if disk_check.passed() || self.deps.lease.runs_out() || self.deps.has_wrong_clock() {
+            if disk_check.passed() || self.deps.is_unfit() {
                 self.transfers.replace_impaired_leaders(&topology).await;
                 self.find_orphans(&mut work);
                 disk_check = self.deps.env.deadline(FULL_DISK_INTERVAL);

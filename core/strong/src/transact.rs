@@ -28,10 +28,11 @@ use crate::ready::Ready;
 use crate::transact::dispatch::Executed;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{BucketId, Time};
 use ringkeep_base::sync::MutexGuard;
 use ringkeep_commands::{Calls, Command, Outcome};
 
+use ringkeep_peers::current;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::snapshot::SnapshotRequest;
@@ -175,7 +176,7 @@ impl Leader {
                     }
                     Answer::NotLeader(self.deps.number)
                 }
-                Err(error) => Answer::Failed(error),
+                Err(error) => Answer::Failed(self.as_outage(error, run.bucket.id)),
             };
             self.note_reads(run.bucket, transaction, &answer);
             run.progress.answers.push(answer);
@@ -183,6 +184,25 @@ impl Leader {
                 return;
             }
         }
+    }
+
+    /// Makes a failed read of this node's tables retryable if the bucket has other owners: one of them takes over.
+    pub(crate) fn as_outage(&self, error: Error, bucket: BucketId) -> Error {
+        let is_shared = |topology: Arc<Topology>| {
+            let settings = topology.buckets.get(&bucket);
+            topology.members.len() > 1 && settings.is_some_and(|settings| settings.n.total() > 1)
+        };
+        let is_passing = matches!(error.kind(), ErrorKind::Io | ErrorKind::Corruption)
+            && self.deps.engine().stats().suspects_damage
+            && current(self.deps.source.as_ref()).is_ok_and(is_shared);
+        if !is_passing {
+            return error;
+        }
+        let text = format!(
+            "the key's leader cannot read its replica: {}",
+            error.message()
+        );
+        Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(error.maybe_applied())
     }
 
     fn note_reads(&self, bucket: &BucketSettings, transaction: &Transaction, answer: &Answer) {

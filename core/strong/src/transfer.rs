@@ -178,7 +178,7 @@ impl Transfers {
     /// need the disk itself.
     pub(crate) async fn replace_impaired_leaders(&self, topology: &Topology) {
         let me = self.deps.number;
-        let is_unfit = self.deps.lease.runs_out() || self.deps.has_wrong_clock();
+        let is_unfit = self.deps.is_unfit();
         let is_impaired = |state: &mut State| {
             state
                 .leading

@@ -145,12 +145,6 @@ pub fn disk_space(directory: &Path) -> Option<DiskSpace> {
     (total > 0).then_some(DiskSpace { total, free })
 }
 
-/// Whether the disk cannot read this part of a file.
-#[must_use]
-pub fn is_unreadable(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(Errno::IO.raw_os_error())
-}
-
 /// Returns a file for a standard stream.
 pub fn duplicate(stream: &impl AsFd) -> io::Result<File> {
     stream.as_fd().try_clone_to_owned().map(File::from)

@@ -9,9 +9,7 @@ use std::ptr::null_mut;
 use std::time::Duration;
 
 use windows_sys::Win32::Foundation::{
-    ERROR_ACCESS_DENIED, ERROR_CRC, ERROR_DATA_CHECKSUM_ERROR, ERROR_DEVICE_HARDWARE_ERROR,
-    ERROR_FILE_CORRUPT, ERROR_IO_DEVICE, ERROR_LOCK_VIOLATION, ERROR_NOT_LOCKED, ERROR_READ_FAULT,
-    ERROR_SECTOR_NOT_FOUND, ERROR_SHARING_VIOLATION,
+    ERROR_ACCESS_DENIED, ERROR_LOCK_VIOLATION, ERROR_NOT_LOCKED, ERROR_SHARING_VIOLATION,
 };
 use windows_sys::Win32::Storage::FileSystem::{
     FILE_ADD_FILE, FILE_ADD_SUBDIRECTORY, FILE_FLAG_BACKUP_SEMANTICS, FILE_SHARE_DELETE,
@@ -161,21 +159,6 @@ pub fn disk_space(directory: &Path) -> Option<DiskSpace> {
     };
     check(result).ok()?;
     (total > 0).then_some(DiskSpace { total, free })
-}
-
-/// Whether the disk cannot read this part of a file.
-#[must_use]
-pub fn is_unreadable(error: &io::Error) -> bool {
-    const CODES: [u32; 7] = [
-        ERROR_CRC,
-        ERROR_DATA_CHECKSUM_ERROR,
-        ERROR_DEVICE_HARDWARE_ERROR,
-        ERROR_FILE_CORRUPT,
-        ERROR_IO_DEVICE,
-        ERROR_READ_FAULT,
-        ERROR_SECTOR_NOT_FOUND,
-    ];
-    has_code(error, &CODES)
 }
 
 /// Returns a file for a standard stream.

@@ -5,6 +5,7 @@
 //! `RINGKEEP_FLIPS=N` flips N blocks in each test; `make soak` flips all.
 
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -201,6 +202,39 @@ async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
         round += 1;
     }
     assert!(damages > 0.0, "no block in use was damaged");
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_damage_of_one_leader_fails_no_read_for_good() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut options = crate::strong_cluster();
+    options.path = Some(directory.path().to_owned());
+    options.settings.partitions = 16;
+    options.settings.memory_bytes = 1 << 20;
+    let cluster = Cluster::start(options).await.unwrap();
+    let bucket = cluster.node(0).unwrap().default_bucket();
+    for number in 0..3 * KEYS {
+        bucket.put(key(number), value(number)).await.unwrap();
+    }
+    for table in fs::read_dir(directory.path().join("node-0/tables/tables")).unwrap() {
+        // A compaction may just have deleted it.
+        if let Ok(mut file) = fs::File::options().write(true).open(table.unwrap().path()) {
+            let half = file.metadata().unwrap().len() / 2;
+            std::io::copy(&mut std::io::repeat(0).take(half), &mut file).unwrap();
+        }
+    }
+    let deadline = env().deadline(TIMEOUT);
+    for number in 0..KEYS {
+        let found = loop {
+            match bucket.get(key(number)).await {
+                Ok(found) => break found,
+                Err(error) => assert!(error.retryable() && !deadline.passed(), "{error:?}"),
+            }
+        };
+        assert_eq!(found, Some(value(number)));
+    }
+    assert!(!damage_events(&cluster.node(0).unwrap()).await.is_empty());
     cluster.close().await.unwrap();
 }
 

@@ -130,7 +130,7 @@ fn merge_body(shared: &Shared) {
     while shared.wait_for_merge_request(TICK) {
         let merged = match shared.salvage() {
             Ok(true) => merge(shared, &mut || ticks.run_if_due(shared)),
-            // Compaction would fail on the damage until the loss is accepted. Flushes go on meanwhile.
+            // Compaction would fail until the disk reads again, or the loss is accepted. Flushes go on meanwhile.
             Ok(false) => {
                 shared.notify(|progress| progress.merge_failed = true);
                 refuse_writes_if_stuck(shared, None);
@@ -138,7 +138,11 @@ fn merge_body(shared: &Shared) {
             }
             Err(error) => Err(error),
         };
-        let merged = shared.noting(merged);
+        // An error of the disk may come from a write. The scrub finds those of reads.
+        let is_damage = |error: &Error| error.kind() == ErrorKind::Corruption;
+        if merged.as_ref().is_err_and(is_damage) {
+            shared.suspect_damage();
+        }
         shared.log.reserve.relieve(&merged);
         shared.set_merge_failed(merged.is_err());
         if let Err(error) = merged {

@@ -1,12 +1,13 @@
 //! Handles damage found while the engine runs. After a failed read or compaction all tables are checked, after the
 //! scrub only one. The lost key ranges are reported. Once the caller has accepted the loss, salvaged tables replace
-//! the damaged ones.
+//! the damaged ones. An error of the disk is no evidence of damage: the check is repeated until the disk reads again.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::background::RETRY_PAUSE;
+use super::log::is_disk_failure;
 use super::salvage::SalvagedTable;
 use super::shared::{Shared, Status};
 use super::tables::Replacements;
@@ -33,9 +34,11 @@ struct State {
     suspected: bool,
     /// A table that the scrub suspects.
     suspect: Option<u64>,
+    /// Whether the last check has met an error of the disk.
+    is_unreadable: bool,
     /// Damaged tables that have not been replaced yet.
     found: Arc<Vec<SalvagedTable>>,
-    /// The table list in which a check found nothing. Read errors there are no damage on disk.
+    /// The table list in which a check found nothing. `Corruption` there is no damage on disk.
     in_vain: Option<u64>,
     /// Whether the loss was reported, and how the caller accepted it.
     reported: bool,
@@ -65,6 +68,16 @@ impl Damage {
     pub(super) fn is_pending(&self) -> bool {
         self.state
             .look(|state| state.suspected || state.suspect.is_some() || !state.found.is_empty())
+    }
+
+    /// Whether errors of the disk keep the check from ending.
+    pub(super) fn is_unreadable(&self) -> bool {
+        self.state.look(|state| state.is_unreadable)
+    }
+
+    /// Whether damage was found, and waits for its repair.
+    pub(super) fn is_found(&self) -> bool {
+        self.state.look(|state| !state.found.is_empty())
     }
 
     /// Waits for damage and returns what was lost. Each loss is reported once.
@@ -97,10 +110,14 @@ impl Damage {
 }
 
 impl Shared {
-    /// Passes a read result through. A `Corruption` error starts a damage check.
+    /// Passes a read result through. `Corruption` and errors of the disk start a check.
     pub(super) fn noting<T>(&self, read: Result<T>) -> Result<T> {
         read.inspect_err(|error| {
             if error.kind() == ErrorKind::Corruption {
+                self.suspect_damage();
+            } else if is_disk_failure(error) {
+                // A disk can fail again after a check has found nothing.
+                self.damage.state.change(|state| state.in_vain = None);
                 self.suspect_damage();
             }
         })
@@ -168,36 +185,21 @@ impl Shared {
     }
 
     /// Checks the tables if damage is suspected, and replaces damaged ones once the loss is accepted. Returns
-    /// false while a loss is not accepted yet: compactions would fail on it.
+    /// false while the disk fails or a loss is not accepted yet: compactions would fail on it.
     pub(super) fn salvage(&self) -> Result<bool> {
         let _alone = self.merging.lock();
-        let (suspects_all, suspect) = self
-            .damage
-            .state
-            .look(|state| (state.suspected, state.suspect));
-        if (suspects_all || suspect.is_some())
-            && self.damage.state.look(|state| state.found.is_empty())
-        {
-            if self.tables.lacks_folder() {
-                // The error below keeps the next tick from coming.
-                self.check_directory();
+        if !self.damage.is_found() {
+            let checked = self.check_suspects();
+            let is_unreadable = checked.as_ref().is_err_and(is_disk_failure);
+            self.damage
+                .state
+                .change(|state| state.is_unreadable = is_unreadable);
+            if is_unreadable {
+                return Ok(false);
             }
-            let number = self.tables.view().number;
-            let should_check =
-                |id: u64| (suspects_all || suspect == Some(id)) && !self.progress().stop;
-            let found = self.tables.find_damage(&should_check)?;
-            self.damage.state.change(|state| {
-                state.suspected = state.suspected && !suspects_all;
-                state.suspect = None;
-                state.in_vain = (suspects_all && found.is_empty()).then_some(number);
-                state.count += found.len() as u64;
-                state.found = Arc::new(found);
-                state.reported = false;
-                state.accepted = None;
-            });
-            self.store_suspicion();
+            checked?;
         }
-        if self.damage.state.look(|state| state.found.is_empty()) {
+        if !self.damage.is_found() {
             return Ok(true);
         }
         let Some(older) = self.damage.state.look(|state| state.accepted.clone()) else {
@@ -230,6 +232,36 @@ impl Shared {
         self.damage.end_repair();
         self.store_suspicion();
         Ok(true)
+    }
+
+    /// Checks the suspected tables, and salvages the damaged ones. After an error, they stay suspected.
+    fn check_suspects(&self) -> Result<()> {
+        let (suspects_all, suspect) = self
+            .damage
+            .state
+            .look(|state| (state.suspected, state.suspect));
+        if !suspects_all && suspect.is_none() {
+            return Ok(());
+        }
+        if self.tables.lacks_folder() {
+            // The error below keeps the next tick from coming.
+            self.check_directory();
+        }
+        let number = self.tables.view().number;
+        let should_check = |id: u64| (suspects_all || suspect == Some(id)) && !self.progress().stop;
+        let found = self.tables.find_damage(&should_check)?;
+        self.tables.hide_lost(&found);
+        self.damage.state.change(|state| {
+            state.suspected = state.suspected && !suspects_all;
+            state.suspect = None;
+            state.in_vain = (suspects_all && found.is_empty()).then_some(number);
+            state.count += found.len() as u64;
+            state.found = Arc::new(found);
+            state.reported = false;
+            state.accepted = None;
+        });
+        self.store_suspicion();
+        Ok(())
     }
 
     /// After an error, the damaged tables are still the ones in use, so a later attempt may succeed.
@@ -280,11 +312,7 @@ impl Shared {
                 let stays = exempt
                     .iter()
                     .any(|range| range.from <= key && key < range.to);
-                if !stays
-                    && self
-                        .get(&key)
-                        .is_err_and(|error| error.kind() == ErrorKind::Corruption)
-                {
+                if !stays && self.is_lost(&key)? {
                     batch.delete(key);
                 }
                 if batch.len() >= REMOVED_MAX {
@@ -295,5 +323,12 @@ impl Shared {
         }
         // After a power failure, the salvaged tables would otherwise show the older versions.
         self.sync_log()
+    }
+
+    fn is_lost(&self, key: &[u8]) -> Result<bool> {
+        match self.get(key) {
+            Err(error) if error.kind() == ErrorKind::Corruption => Ok(true),
+            read => read.map(|_| false),
+        }
     }
 }

@@ -7,10 +7,6 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use tempfile::TempDir;
 
-#[cfg(target_os = "linux")]
-use super::salvage::{is_whole, mend_closed};
-#[cfg(target_os = "linux")]
-use super::table_errors::table_error;
 use super::tests::{compact_all, files, key, open, put, settings, value, wait};
 use super::{DiskEngine, DiskSettings};
 use crate::engine::{Batch, Engine, Lost, Older};
@@ -18,9 +14,6 @@ use crate::key::{Bounds, after, all_bounds, meta_key};
 use ringkeep_base::error::{ErrorKind, Result};
 
 pub(super) const COUNT: u32 = 40;
-/// Reading the start of this file fails with EIO, as on a broken sector.
-#[cfg(target_os = "linux")]
-const UNREADABLE: &str = "/proc/self/mem";
 
 /// A data directory. Each test case damages a fresh copy of it.
 pub(super) struct Sample {
@@ -66,18 +59,6 @@ impl Sample {
     fn without(&self, file: &Path) -> &Path {
         let used = self.with(file, |_| {});
         fs::remove_file(used.join(file.strip_prefix(&self.whole).unwrap())).unwrap();
-        used
-    }
-
-    /// Makes a fresh copy in which one file cannot be read.
-    #[cfg(target_os = "linux")]
-    fn with_unreadable(&self, file: &Path) -> &Path {
-        let used = self.without(file);
-        std::os::unix::fs::symlink(
-            UNREADABLE,
-            used.join(file.strip_prefix(&self.whole).unwrap()),
-        )
-        .unwrap();
         used
     }
 }
@@ -445,42 +426,37 @@ fn the_metadata_of_a_node_survives_any_single_damage() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_file_that_cannot_be_read_counts_as_damaged() {
-    let sample = Sample::after(|engine| engine.close().unwrap());
-    let engine = open(sample.with_unreadable(&files(&sample.whole.join("log"))[0])).unwrap();
-    let (lost, reported) = read_all(&engine, "log");
-    assert!(
-        lost.len() == COUNT as usize && !reported.is_empty(),
-        "{lost:?} {reported:?}"
-    );
-    drop(engine);
-
-    let sample = Sample::after(flushed);
-    let tables = sample.whole.join("tables");
+fn a_start_that_cannot_read_a_file_is_refused_and_loses_nothing() {
+    let sample = Sample::after(|engine| {
+        engine.flush().unwrap();
+        put(engine, 0).unwrap();
+    });
+    let first_in = |folder| files(&sample.whole.join(folder)).remove(0);
     for file in [
-        files(&sample.whole.join("own"))[0].clone(),
-        tables.join("current"),
+        first_in("log"),
+        first_in("own"),
+        sample.whole.join("tables/current"),
+        sample.whole.join("STATE"),
     ] {
-        let engine = open(sample.with_unreadable(&file)).unwrap();
         let at = file.display().to_string();
-        assert_eq!(read_all(&engine, &at), (Vec::new(), Vec::new()));
+        let refused = while_unreadable(&file, || open(&sample.whole).unwrap_err());
+        assert_eq!(refused.kind(), ErrorKind::Io, "{refused}, {at}");
     }
-    assert!(
-        open(sample.with_unreadable(&sample.whole.join("STATE")))
-            .unwrap()
-            .opening()
-            .may_have_forgotten()
-    );
+    let engine = open(&sample.whole).unwrap();
+    assert_eq!(read_all(&engine, "readable"), (Vec::new(), Vec::new()));
+}
 
-    let path = sample.with_unreadable(&files(&tables.join("tables"))[0]);
-    let lost = mend_closed(&path.join("tables"), 0).unwrap();
-    assert_eq!(lost[0].ranges, [all_bounds()]);
-    assert!(!is_whole(Path::new(UNREADABLE), 0).unwrap());
-    let broken = std::io::Error::from_raw_os_error(5);
-    assert_eq!(
-        table_error(lsm_tree::Error::Io(broken)).kind(),
-        ErrorKind::Corruption
-    );
+/// Lets reads from the start of a file fail with EIO during `step`, as on a failing disk.
+#[cfg(target_os = "linux")]
+pub(super) fn while_unreadable<T>(file: &Path, step: impl FnOnce() -> T) -> T {
+    let away = tempfile::tempdir().unwrap();
+    let [kept, link] = ["kept", "link"].map(|name| away.path().join(name));
+    fs::hard_link(file, &kept).unwrap();
+    std::os::unix::fs::symlink("/proc/self/mem", &link).unwrap();
+    fs::rename(link, file).unwrap();
+    let result = step();
+    fs::rename(kept, file).unwrap();
+    result
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::io::{ErrorKind as IoErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use crate::engine::{Lsn, Opening};
-use crate::unreadable::is_unreadable;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
 use ringkeep_platform::lock::{LOCK, Lock, OWNER};
@@ -189,12 +188,10 @@ impl Directory {
                     LastRun::Open(String::new())
                 });
             }
-            Err(error) if error.kind() == IoErrorKind::InvalidData || is_unreadable(&error) => {
-                String::new()
-            }
+            Err(error) if error.kind() == IoErrorKind::InvalidData => String::new(),
             Err(error) => return Err(Error::io(path.display(), error)),
         };
-        // An unreadable marker counts as the worst case: unsynced writes may be lost.
+        // A damaged marker counts as the worst case: unsynced writes may be lost.
         let place = place_of(&self.path);
         Ok(match Vec::from_iter(text.trim_end().split(' '))[..] {
             ["clean", lsn] => lsn.parse().map_or_else(

@@ -1,6 +1,7 @@
 //! The table list: which files are tables, their order in the levels, and the last batch in them. The section with
 //! the levels has the format of `lsm-tree`.
 
+use std::fs;
 use std::io::{Cursor, ErrorKind as IoErrorKind, Write};
 use std::path::Path;
 
@@ -8,7 +9,6 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::directory::write_whole;
 use crate::engine::Lsn;
-use crate::unreadable::read_damaged;
 use ringkeep_base::error::{Error, Result};
 
 /// The file with the list.
@@ -160,7 +160,7 @@ impl List {
 /// Reads the file with the list, if it exists.
 pub(super) fn read_raw(folder: &Path) -> Result<Option<Vec<u8>>> {
     let path = folder.join(CURRENT);
-    match read_damaged(&path) {
+    match fs::read(&path) {
         Ok(raw) => Ok(Some(raw)),
         Err(error) if error.kind() == IoErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::io(path.display(), error)),

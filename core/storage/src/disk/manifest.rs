@@ -8,7 +8,6 @@ use std::path::Path;
 
 use super::directory::write_whole;
 use super::list;
-use crate::unreadable::read_damaged;
 use ringkeep_base::error::{Error, Result};
 
 /// Second copy of the table list.
@@ -31,7 +30,7 @@ pub(super) fn check(folder: &Path) -> Result<()> {
         None => "the list of tables is missing",
     };
     let spare = folder.join(SPARE);
-    match read_damaged(&spare) {
+    match fs::read(&spare) {
         Ok(raw) if list::check(&raw).is_some() => list::write_raw(folder, &raw),
         // A new engine. If there were tables, it would start empty and delete them.
         Err(error) if error.kind() == IoErrorKind::NotFound && tables == 0 && found.is_none() => {

@@ -19,7 +19,6 @@ use super::segment::Segment;
 use super::view::View;
 use crate::engine::{Batch, Lsn, Operation, ScanPage};
 use crate::key::{is_own, own_bounds};
-use crate::unreadable::read_damaged;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::RwLock;
@@ -102,7 +101,7 @@ impl Recalled {
                 continue;
             };
             let path = path(folder, number);
-            let bytes = read_damaged(&path).map_err(|error| Error::io(path.display(), error))?;
+            let bytes = fs::read(&path).map_err(|error| Error::io(path.display(), error))?;
             let read = Self::of_file(number, &bytes);
             // Files are numbered from 1, so 1 and 2 are the first pair.
             let pair = number.saturating_sub(1) / FILES;

@@ -185,3 +185,37 @@ fn damaged_tables_are_replaced_even_if_the_first_attempt_fails() {
     assert_eq!(engine.get(&key(299)).unwrap(), Some(value(299)));
     put(&engine, 8).unwrap();
 }
+
+#[test]
+fn a_deleted_key_does_not_return_if_its_block_reads_well_after_the_salvage() {
+    let (sample, newer) = with_damage_below_a_damaged_delete(10_000);
+    let engine = open(&sample.used).unwrap();
+    engine.shared.suspect_damage();
+    wait(engine.damaged());
+    let table = format!("tables/tables/{newer}");
+    fs::copy(sample.whole.join(&table), sample.used.join(&table)).unwrap();
+    wait(engine.accept_damage(Older::Removed(Vec::new()))).unwrap();
+    assert_eq!(engine.get(&key(0)).unwrap(), None);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_table_that_the_disk_cannot_read_is_reported_and_kept() {
+    let sample = Sample::after(flushed);
+    let table = files(&sample.whole.join("tables/tables")).remove(0);
+    let engine = open(&sample.whole).unwrap();
+    // The second failure follows a check that has found nothing.
+    for number in [0, 1] {
+        engine.shared.tables.release_files();
+        super::damage_tests::while_unreadable(&table, || {
+            assert_eq!(engine.get(&key(number)).unwrap_err().kind(), ErrorKind::Io);
+            assert!(!engine.shared.salvage().unwrap());
+            assert!(engine.stats().is_unreadable);
+            put(&engine, COUNT + number).unwrap();
+        });
+        assert!(engine.shared.salvage().unwrap());
+        let stats = engine.stats();
+        assert!(!stats.is_unreadable && !stats.suspects_damage && stats.damages == 0);
+    }
+    assert!((0..COUNT).all(|number| engine.get(&key(number)).unwrap() == Some(value(number))));
+}

@@ -11,7 +11,6 @@ use super::frame::{Frame, Framing, HEADER_BYTES, keys_in, without_filler};
 use super::segment::Segment;
 use crate::engine::{Lost, Lsn};
 use crate::key::{Bounds, all_bounds};
-use crate::unreadable::{is_unreadable, read_damaged};
 use ringkeep_base::error::{Error, Result};
 
 /// Result of a replay.
@@ -57,8 +56,6 @@ struct Loaded {
     number: u64,
     path: PathBuf,
     bytes: Vec<u8>,
-    /// Whether the disk could not read a part, which is zeros now.
-    unreadable: bool,
     /// The first LSN, from the header. If the header is damaged, the first LSN that could be read.
     first: Option<Lsn>,
 }
@@ -151,10 +148,7 @@ fn load(directory: &Path, persisted: Lsn) -> Result<Vec<Loaded>> {
         }
         .path(directory);
         let fault = |error| Error::io(format_args!("log {}", path.display()), error);
-        let (bytes, unreadable) = match fs::read(&path) {
-            Err(error) if is_unreadable(&error) => (read_damaged(&path).map_err(fault)?, true),
-            read => (read.map_err(fault)?, false),
-        };
+        let bytes = fs::read(&path).map_err(fault)?;
         let first = Framing::new(number).read_header(&bytes);
         if first.is_some_and(|first| first.0 <= persisted.0 + 1) {
             for spent in loaded.drain(..) {
@@ -165,7 +159,6 @@ fn load(directory: &Path, persisted: Lsn) -> Result<Vec<Loaded>> {
             number,
             path,
             bytes,
-            unreadable,
             first,
         });
     }
@@ -253,10 +246,7 @@ fn is_damage(segments: &[Loaded], position: LogPosition, known: &ExpectedLog) ->
     let written = known.same_boot
         && position.offset > 0
         && segments.get(position.segment).is_some_and(is_complete);
-    let unreadable = segments
-        .get(position.segment)
-        .is_some_and(|segment| segment.unreadable);
-    if written || unreadable || position.expected <= known.end() {
+    if written || position.expected <= known.end() {
         return true;
     }
     let mut from = position;

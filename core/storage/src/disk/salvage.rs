@@ -21,7 +21,6 @@ use super::sstable::write_error;
 use super::table_errors::{check_section_count, table_error};
 use crate::engine::Lost;
 use crate::key::{Bounds, after, all_bounds};
-use crate::unreadable::{is_unreadable, read_damaged};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// Consecutive unreadable blocks after which the rest of a table counts as lost.
@@ -88,11 +87,11 @@ impl SalvagedTable {
     }
 }
 
-/// Whether a file exists, can be read and matches its checksum.
+/// Whether a file exists and matches its checksum.
 pub(super) fn is_whole(path: &Path, checksum: u128) -> Result<bool> {
     match checksum_of(path) {
         Ok(found) => Ok(found == checksum),
-        Err(error) if error.kind() == IoErrorKind::NotFound || is_unreadable(&error) => Ok(false),
+        Err(error) if error.kind() == IoErrorKind::NotFound => Ok(false),
         Err(error) => Err(Error::io(path.display(), error)),
     }
 }
@@ -220,7 +219,7 @@ fn number_in(path: &Path) -> Result<Option<u64>> {
 /// Counts the valid data blocks at the start of a table. Also returns whether these are all of its data
 /// blocks. Blocks can only be found in order: each header contains the length that leads to the next one.
 fn sound_blocks(path: &Path) -> Result<(usize, bool)> {
-    let bytes = match read_damaged(path) {
+    let bytes = match fs::read(path) {
         Err(error) if error.kind() == IoErrorKind::NotFound => return Ok((0, false)),
         read => read.map_err(|error| Error::io(path.display(), error))?,
     };

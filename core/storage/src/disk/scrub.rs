@@ -2,14 +2,14 @@
 //! while other owners still have the data, even on a replica that nobody reads. It continues after a restart.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind as IoErrorKind, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::time::Duration;
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::sstable::Sstable;
 use super::tables::Tables;
-use crate::unreadable::is_unreadable;
+use ringkeep_platform::machine::is_exhaustion;
 
 /// How often the scrub reads on, and the deletes in the memtable are weighed.
 pub(super) const TICK: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ impl Scrub {
         }
     }
 
-    /// Reads the share of one `TICK`. Returns the number of a table that seems damaged.
+    /// Reads the share of one `TICK`. Returns the number of a table that seems damaged, or cannot be read.
     pub(super) fn step(&mut self, tables: &Tables) -> Option<u64> {
         let view = tables.view();
         let before = self.checked;
@@ -71,8 +71,8 @@ impl Scrub {
             let is_whole = match self.read(table, &mut budget) {
                 Ok(None) => break,
                 Ok(Some(checksum)) => checksum == table.table.checksum().into_u128(),
-                // Other errors, such as a lack of file descriptors, say nothing about the table.
-                Err(error) => error.kind() != IoErrorKind::NotFound && !is_unreadable(&error),
+                // A lack of file descriptors or memory says nothing about the table.
+                Err(error) => is_exhaustion(&error),
             };
             self.checked = table.id();
             if !is_whole {

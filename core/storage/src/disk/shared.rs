@@ -268,7 +268,7 @@ impl Shared {
 
     /// Whether flushes may be waiting for this batch: it frees a full disk, or belongs to the repair of damage.
     fn may_end_stall(&self, batch: &Batch) -> bool {
-        batch.uses_reserve() && (self.log.reserve.is_spent() || self.damage.is_pending())
+        batch.uses_reserve() && (self.log.reserve.is_spent() || self.damage.is_found())
     }
 
     fn log_bytes_max(&self) -> u64 {
@@ -575,6 +575,7 @@ impl Shared {
             background_failures,
             torn_bytes: self.found.torn_bytes,
             suspects_damage: self.damage.is_pending(),
+            is_unreadable: self.damage.is_unreadable(),
             damages: self.damage.count(),
             is_full: self.log.reserve.is_spent(),
             memory_percent: None,

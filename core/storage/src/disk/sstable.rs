@@ -19,8 +19,10 @@ use super::directory::sync_directory;
 use super::list::Listed;
 use super::runs::Item;
 use super::table::Entry;
+use crate::key::Bounds;
 use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::sync::RwLock;
 
 /// Maximum number of open table files, and at most a quarter of the files that the process may open. macOS allows
 /// only 256 by default.
@@ -51,6 +53,8 @@ pub(super) struct Sstable {
     pub(super) garbage: AtomicU64,
     /// Whether the values that its tombstones delete count as garbage of the older tables.
     pub(super) is_counted: AtomicBool,
+    /// The ranges that its salvage could not read.
+    pub(super) lost: RwLock<Vec<Bounds>>,
     /// The size of all tables whose index stays in memory, if this is one.
     pinned: Option<Arc<AtomicU64>>,
 }
@@ -138,9 +142,13 @@ impl Sstable {
 
     /// Returns the tombstone of a key, or the start of its value.
     pub(super) fn first_entry(&self, hashed: Hashed<'_>) -> Result<Option<InternalValue>> {
-        self.table
-            .get(hashed.key, u64::MAX, hashed.hash)
-            .map_err(table_error)
+        let Hashed { key, hash } = hashed;
+        let entry = self.table.get(key, u64::MAX, hash).map_err(table_error)?;
+        let covers = |range: &Bounds| *range.from <= *key && *key < *range.to;
+        if entry.is_some() && self.lost.read().iter().any(covers) {
+            return Err(Error::corrupt(format!("table {} is damaged", self.id())));
+        }
+        Ok(entry)
     }
 
     /// Reads all entries, past the block cache.
@@ -268,6 +276,7 @@ impl TableFiles {
             uncached,
             garbage: listed.garbage.into(),
             is_counted: is_counted.into(),
+            lost: RwLock::default(),
             pinned,
         }))
     }

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{ErrorKind as IoErrorKind, Read, Seek, SeekFrom};
 use std::path::Path;
 
-use crate::unreadable::is_unreadable;
 use ringkeep_base::error::Error;
 
 /// A table has fewer than ten sections.
@@ -37,9 +36,10 @@ pub(super) fn table_error(error: lsm_tree::Error) -> Error {
             IoErrorKind::UnexpectedEof | IoErrorKind::InvalidInput | IoErrorKind::InvalidData => {
                 Error::corrupt(format!("a table is damaged: {error}")).with_source(error)
             }
-            kind if kind == IoErrorKind::NotFound || is_unreadable(&error) => {
+            IoErrorKind::NotFound => {
                 Error::corrupt(format!("a table cannot be read: {error}")).with_source(error)
             }
+            // The bytes may be intact, and may be the only copy.
             _ => Error::io("tables", error),
         },
         error => Error::corrupt(format!("a table is damaged: {error}")).with_source(error),

@@ -249,6 +249,14 @@ impl Tables {
         Ok(salvaged)
     }
 
+    /// Lets reads fail for the entries that these salvaged tables lack, even if a later read finds them intact.
+    pub(super) fn hide_lost(&self, salvaged: &[SalvagedTable]) {
+        for table in self.view().iter() {
+            let own = salvaged.iter().find(|salvaged| salvaged.id == table.id());
+            *table.lost.write() = own.map_or_else(Vec::new, |own| own.lost.ranges.clone());
+        }
+    }
+
     /// Opens the salvaged versions of damaged tables. Can be repeated.
     pub(super) fn open_salvaged(&self, salvaged: &[SalvagedTable]) -> Result<Replacements> {
         let mut replacements = BTreeMap::new();

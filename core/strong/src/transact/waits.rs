@@ -291,7 +291,8 @@ impl Leader {
                 let started = {
                     let mut run = self.run(&request, &topology, bucket, &mut progress);
                     run.ignores_reservations = patience.passed();
-                    self.start(&mut run, 0, transaction)?
+                    self.start(&mut run, 0, transaction)
+                        .map_err(|error| self.as_outage(error, bucket.id))?
                 };
                 match started {
                     Started::Answered(answer) => {
