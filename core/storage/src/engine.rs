@@ -398,7 +398,7 @@ pub struct EngineStats {
     pub damages: u64,
     /// Whether a read has met damage that still waits for its check or its repair.
     pub suspects_damage: bool,
-    /// Whether errors of the disk keep that check from ending. Reads of some keys fail, and compactions wait.
+    /// Whether errors of the disk keep these from ending. Reads of some keys fail, and compactions wait.
     pub is_unreadable: bool,
     /// Whether the disk is full. Only writes that free space are accepted then.
     pub is_full: bool,

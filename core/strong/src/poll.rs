@@ -157,7 +157,7 @@ impl Poll {
             .filter_map(|node| Some((node, self.votes.get(node)?)));
         let best = voters
             .filter(|(_, vote)| wins(vote))
-            // An owner with a wrong clock leads only if no other has all data. It brings them up to date.
+            // An owner with a faulty clock or disk leads only if no other has all data. It brings them up to date.
             .max_by_key(|(_, vote)| {
                 (
                     !vote.is_partial,
@@ -194,7 +194,9 @@ impl Poll {
                 ReplicaState::Whole if vote.is_partial => {
                     "it is catching up, and needs an owner that has all data"
                 }
-                ReplicaState::Whole if !vote.can_lead => "its clock is wrong",
+                ReplicaState::Whole if !vote.can_lead => {
+                    "it closes, or its clock or disk is faulty"
+                }
                 ReplicaState::Whole if !vote.has_space => "its disk accepts no writes",
                 ReplicaState::Whole => continue,
             };

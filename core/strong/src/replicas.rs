@@ -594,7 +594,8 @@ impl LocalReplicas {
 
     /// Whether this node should win elections.
     pub(crate) fn can_lead(&self) -> bool {
-        !self.deps.has_wrong_clock() && !self.is_closing()
+        let is_unreadable = self.deps.engine().stats().is_unreadable;
+        !self.deps.has_wrong_clock() && !is_unreadable && !self.is_closing()
     }
 
     /// Reads the clocks of a node that has led a shard since this uptime.

@@ -572,10 +572,10 @@ pub(crate) fn load_sections(
         .map_or(Ok(Vec::new()), Section::decode_all)
 }
 
-/// Whether the disk accepts writes, and works.
+/// Whether the disk accepts writes.
 pub(crate) fn has_space(engine: &dyn Engine) -> bool {
     let stats = engine.stats();
-    !stats.is_full && !stats.is_failing && !stats.is_unreadable && !engine.is_hanging()
+    !stats.is_full && !stats.is_failing && !engine.is_hanging()
 }
 
 #[cfg(test)]

@@ -220,10 +220,6 @@ impl ProblemMonitor {
         }
         if stats.is_failing {
             found.insert(ProblemKind::DiskFailing, DISK_FAILING.to_owned());
-        } else if stats.is_unreadable {
-            let text = "the disk fails to read a table: other members serve its keys, if there are any. Nothing \
-                was deleted. Check the disk. If it stays so, replace the node";
-            found.insert(ProblemKind::DiskFailing, text.to_owned());
         } else if self.engine.is_hanging() {
             let text = "the disk does not answer: other nodes take over the writes of this one, if there are \
                 any. Check the disk. If it stays so, replace the node";
@@ -268,8 +264,11 @@ impl ProblemMonitor {
                 Check the disk. Load the archive or a backup with \"ringkeep cluster restore --bucket NAME --into NEW\". If that \
                 fails or lacks them, add --at with a time before the damage. Copy the keys back, then run \"ringkeep cluster repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
-        } else if stats.suspects_damage && !stats.is_unreadable || !self.has_repaired(stats.damages)
-        {
+        } else if stats.is_unreadable {
+            let text = "the disk fails to read a table: other members serve its keys, if they can. The log \
+                names the file, which is kept. Check the disk. If it stays so, replace the node";
+            found.insert(ProblemKind::DiskDamaged, text.to_owned());
+        } else if stats.suspects_damage || !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
                 log names the keys. Check the disk";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use crate::{NodeCore, archive};
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, PartitionId};
 use ringkeep_engines::{BucketEngine, Quarantine, damage_batch};
 use ringkeep_eventual::{Eventual, EventualDeps};
@@ -39,8 +39,11 @@ impl Serving {
         number: NodeNumber,
     ) -> Result<Self> {
         refuse_reviving_loss(core, topology)?;
-        let strong = open_strong(core, number)?;
-        let eventual = open_eventual(core, topology, number).await?;
+        let advised = |error| advise_restart(error, core);
+        let strong = open_strong(core, number).map_err(advised)?;
+        let eventual = open_eventual(core, topology, number)
+            .await
+            .map_err(advised)?;
         if core.engine.opening().may_have_forgotten() {
             // Both engines have marked their replicas. Sync that first: after `accept_opening`, the next start no
             // longer reports the loss.
@@ -124,6 +127,17 @@ fn refuse_reviving_loss(core: &NodeCore, topology: &Topology) -> Result<()> {
         lost.place,
         consent.display()
     )))
+}
+
+/// Damage that keeps the engines from opening after a power failure is salvaged by the next start.
+fn advise_restart(error: Error, core: &NodeCore) -> Error {
+    let is_salvaged =
+        core.engine.opening().may_have_forgotten() && core.engine.stats().suspects_damage;
+    if error.kind() != ErrorKind::Corruption || !is_salvaged {
+        return error;
+    }
+    let advice = "Start the node again: it then checks all tables, and keeps what is readable";
+    Error::corrupt(format!("{}. {advice}", error.message()))
 }
 
 fn open_strong(core: &NodeCore, number: NodeNumber) -> Result<Arc<Strong>> {

@@ -211,7 +211,7 @@ async fn the_damage_of_one_leader_fails_no_read_for_good() {
     let mut options = crate::strong_cluster();
     options.path = Some(directory.path().to_owned());
     options.settings.partitions = 16;
-    options.settings.memory_bytes = 1 << 20;
+    options.settings.storage.memtable_bytes = 64 << 10;
     let cluster = Cluster::start(options).await.unwrap();
     let bucket = cluster.node(0).unwrap().default_bucket();
     for number in 0..3 * KEYS {
@@ -234,7 +234,8 @@ async fn the_damage_of_one_leader_fails_no_read_for_good() {
         };
         assert_eq!(found, Some(value(number)));
     }
-    assert!(!damage_events(&cluster.node(0).unwrap()).await.is_empty());
+    let node = cluster.node(0).unwrap();
+    until("damage is found", || metric(&node, "engine_damages") > 0.0).await;
     cluster.close().await.unwrap();
 }
 

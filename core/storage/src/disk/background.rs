@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use super::compaction::Compaction;
+use super::damage::calls_for_check;
 use super::pace::RUNS_URGENT;
 use super::scrub::{Scrub, TICK};
 use super::shared::{Shared, Status};
@@ -138,9 +139,8 @@ fn merge_body(shared: &Shared) {
             }
             Err(error) => Err(error),
         };
-        // An error of the disk may come from a write. The scrub finds those of reads.
-        let is_damage = |error: &Error| error.kind() == ErrorKind::Corruption;
-        if merged.as_ref().is_err_and(is_damage) {
+        // Unlike `noting`, this repeats no check that has found nothing: the error may come from a write.
+        if merged.as_ref().is_err_and(calls_for_check) {
             shared.suspect_damage();
         }
         shared.log.reserve.relieve(&merged);

@@ -2,6 +2,7 @@
 //! scrub only one. The lost key ranges are reported. Once the caller has accepted the loss, salvaged tables replace
 //! the damaged ones. An error of the disk is no evidence of damage: the check is repeated until the disk reads again.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,6 +23,16 @@ const REMOVED_MAX: usize = 1_024;
 /// This file in the table folder exists from a suspicion until its repair.
 const SUSPECTED: &str = "suspected";
 
+/// Whether a check of the tables may find the cause of this error.
+pub(super) fn calls_for_check(error: &Error) -> bool {
+    error.kind() == ErrorKind::Corruption || is_disk_failure(error)
+}
+
+/// Whether an earlier run has suspected the tables in this folder, and has ended before their repair.
+pub(super) fn was_suspected(folder: &Path) -> bool {
+    folder.join(SUSPECTED).exists()
+}
+
 /// State of damage detection and repair.
 #[derive(Debug, Default)]
 pub(super) struct Damage {
@@ -34,7 +45,7 @@ struct State {
     suspected: bool,
     /// A table that the scrub suspects.
     suspect: Option<u64>,
-    /// Whether the last check has met an error of the disk.
+    /// Whether the last check or repair has met an error of the disk.
     is_unreadable: bool,
     /// Damaged tables that have not been replaced yet.
     found: Arc<Vec<SalvagedTable>>,
@@ -70,9 +81,22 @@ impl Damage {
             .look(|state| state.suspected || state.suspect.is_some() || !state.found.is_empty())
     }
 
-    /// Whether errors of the disk keep the check from ending.
+    /// Whether errors of the disk keep a check or a repair from ending.
     pub(super) fn is_unreadable(&self) -> bool {
         self.state.look(|state| state.is_unreadable)
+    }
+
+    /// Notes and returns whether a check or a repair has ended with an error of the disk. Logs the first one.
+    fn note_disk_failure(&self, ended: &Result<()>) -> bool {
+        let failure = ended.as_ref().err().filter(|error| is_disk_failure(error));
+        if failure.is_some() != self.is_unreadable() {
+            self.state
+                .change(|state| state.is_unreadable = failure.is_some());
+            if let Some(error) = failure {
+                tracing::error!(reason = error.message(), "the disk fails to read a table");
+            }
+        }
+        failure.is_some()
     }
 
     /// Whether damage was found, and waits for its repair.
@@ -113,11 +137,11 @@ impl Shared {
     /// Passes a read result through. `Corruption` and errors of the disk start a check.
     pub(super) fn noting<T>(&self, read: Result<T>) -> Result<T> {
         read.inspect_err(|error| {
-            if error.kind() == ErrorKind::Corruption {
-                self.suspect_damage();
-            } else if is_disk_failure(error) {
+            if is_disk_failure(error) {
                 // A disk can fail again after a check has found nothing.
                 self.damage.state.change(|state| state.in_vain = None);
+            }
+            if calls_for_check(error) {
                 self.suspect_damage();
             }
         })
@@ -153,7 +177,7 @@ impl Shared {
 
     /// Checks the tables now, if the last run has ended before it could repair them.
     pub(super) fn resume_suspicion(&self) {
-        if self.tables.folder.join(SUSPECTED).exists() {
+        if was_suspected(&self.tables.folder) {
             self.suspect_damage();
             let _repeated_in_the_background = self.salvage();
         }
@@ -190,11 +214,7 @@ impl Shared {
         let _alone = self.merging.lock();
         if !self.damage.is_found() {
             let checked = self.check_suspects();
-            let is_unreadable = checked.as_ref().is_err_and(is_disk_failure);
-            self.damage
-                .state
-                .change(|state| state.is_unreadable = is_unreadable);
-            if is_unreadable {
+            if self.damage.note_disk_failure(&checked) {
                 return Ok(false);
             }
             checked?;
@@ -206,7 +226,9 @@ impl Shared {
             return Ok(false);
         };
         let found = self.damage.state.look(|state| Arc::clone(&state.found));
-        if let Err(error) = self.replace_damaged(&found, &older) {
+        let replaced = self.replace_damaged(&found, &older);
+        self.damage.note_disk_failure(&replaced);
+        if let Err(error) = replaced {
             // Another table or a salvaged one is damaged, too. The next check finds all, and reports them together.
             if error.kind() == ErrorKind::Corruption {
                 self.tables.discard_salvaged(&found)?;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use super::DiskSettings;
+use super::damage::{calls_for_check, was_suspected};
 use super::directory::{Directory, LOG, LastRun, OWN, OWN_EXPECTED, TABLES};
 use super::dropped::Dropped;
 use super::frame::Logged;
@@ -20,7 +21,7 @@ use crate::delta;
 use crate::engine::{Lost, Lsn, Opening};
 use crate::key::Bounds;
 use crate::key::all_bounds;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Error, Result};
 
 /// Builds the state of an engine. Writes nothing to the log yet.
 pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Result<Shared> {
@@ -38,15 +39,19 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let dropped = Dropped::default();
     let folder = directory.path().join(TABLES);
     let (tables, mut lost) = Tables::open(folder, &settings, &mark_doubt)?;
-    if let Err(error) = remember_dropped(&tables, &dropped) {
-        if error.kind() != ErrorKind::Corruption {
-            return Err(error);
-        }
-        mark_doubt()?;
+    let remembered = remember_dropped(&tables, &dropped);
+    // After a power failure, a node must read the state of its shards before it can repair anything.
+    let blocks_start = opening.may_have_forgotten() && was_suspected(&tables.folder);
+    if blocks_start || remembered.as_ref().is_err_and(calls_for_check) {
         let salvaged = tables.find_damage(&|_| true)?;
-        tables.replace(&tables.open_salvaged(&salvaged)?)?;
+        if !salvaged.is_empty() {
+            mark_doubt()?;
+            tables.replace(&tables.open_salvaged(&salvaged)?)?;
+        }
         lost.extend(salvaged.into_iter().map(|salvaged| salvaged.lost));
         remember_dropped(&tables, &dropped)?;
+    } else {
+        remembered?;
     }
 
     let persisted = tables.persisted();

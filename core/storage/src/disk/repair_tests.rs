@@ -219,3 +219,26 @@ fn a_table_that_the_disk_cannot_read_is_reported_and_kept() {
     }
     assert!((0..COUNT).all(|number| engine.get(&key(number)).unwrap() == Some(value(number))));
 }
+
+#[test]
+fn a_start_after_a_power_failure_salvages_the_tables_that_were_suspected() {
+    let sample = Sample::after(|engine| engine.flush().unwrap());
+    let table = files(&sample.whole.join("tables/tables")).remove(0);
+    let path = sample.with(&table, |bytes| bytes[100] ^= 0x20);
+    let mut settings = settings();
+    settings.boot = "another".to_owned();
+    settings.durability = Durability::Interval;
+    drop(DiskEngine::open(path, settings.clone()).unwrap());
+    settings.boot = "a third".to_owned();
+    let engine = DiskEngine::open(path, settings.clone()).unwrap();
+    assert_eq!(engine.lost_at_opening(), []);
+    assert_eq!(
+        engine.get(&key(8)).unwrap_err().kind(),
+        ErrorKind::Corruption
+    );
+    engine.close().unwrap();
+
+    let engine = DiskEngine::open(path, settings).unwrap();
+    assert_eq!(engine.lost_at_opening().len(), 1);
+    assert_eq!(engine.get(&key(8)).unwrap(), None);
+}

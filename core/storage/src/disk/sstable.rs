@@ -226,7 +226,7 @@ impl TableFiles {
         let _stays = fs::remove_file(self.path(id));
     }
 
-    fn path(&self, id: u64) -> PathBuf {
+    pub(super) fn path(&self, id: u64) -> PathBuf {
         self.folder.join(id.to_string())
     }
 
@@ -445,7 +445,7 @@ pub(super) fn write_error(error: lsm_tree::Error) -> Error {
     }
 }
 
-/// Adds the table folder to an error message.
+/// Adds the table folder or file to an error message.
 pub(super) fn in_folder(error: Error, folder: &Path) -> Error {
     let message = format!("{} (in {})", error.message(), folder.display());
     Error::new(error.kind(), message).with_source(error)

@@ -359,9 +359,12 @@ fn load(folder: &Path, files: &TableFiles) -> Result<View> {
     for (index, run) in levels.chain(flushes).enumerate() {
         let run: Result<Run> = run
             .iter()
-            .map(|listed| files.open(listed, depth(index, base)))
+            .map(|listed| {
+                let opened = files.open(listed, depth(index, base));
+                opened.map_err(|error| in_folder(error, &files.path(listed.id)))
+            })
             .collect();
-        runs.push(run.map_err(|error| in_folder(error, folder))?);
+        runs.push(run?);
     }
     files.next.store(list.next_table, Ordering::Release);
     Ok(View::new(runs, list.number, list.flushed))
