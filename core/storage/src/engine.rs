@@ -398,8 +398,6 @@ pub struct EngineStats {
     pub damages: u64,
     /// Whether a read has met damage that still waits for its check or its repair.
     pub suspects_damage: bool,
-    /// Whether errors of the disk keep these from ending. Reads of some keys fail, and compactions wait.
-    pub is_unreadable: bool,
     /// Whether the disk is full. Only writes that free space are accepted then.
     pub is_full: bool,
     /// How much of its limit an engine in memory has used, in percent. `None` without a limit.
@@ -468,6 +466,21 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Whether the disk hangs: a sync has been running for `HANG_TIMEOUT`. It may still succeed.
     fn is_hanging(&self) -> bool {
         false
+    }
+
+    /// The error of the disk that keeps a check or a repair of the tables from ending. It names the file. Meanwhile,
+    /// reads of some keys fail, and compactions wait.
+    fn read_failure(&self) -> Option<Error> {
+        None
+    }
+
+    /// Lets the next start salvage all damaged tables, for a caller that cannot start with them. It reports them in
+    /// `lost_at_opening`.
+    ///
+    /// # Errors
+    /// `Io`, `StorageFull`.
+    fn salvage_at_next_start(&self) -> Result<()> {
+        Ok(())
     }
 
     /// Lets a throttle pace flushes and compactions, as long as they keep up with the writes.

@@ -184,7 +184,7 @@ impl StrongDeps {
 
     /// Whether other owners should take over the shards that this node leads, because of its disk or its clock.
     fn is_unfit(&self) -> bool {
-        self.lease.runs_out() || self.has_wrong_clock() || self.engine().stats().is_unreadable
+        self.lease.runs_out() || self.has_wrong_clock() || self.engine().read_failure().is_some()
     }
 
     /// Whether this node should not lead, because of its clock.

@@ -594,7 +594,7 @@ impl LocalReplicas {
 
     /// Whether this node should win elections.
     pub(crate) fn can_lead(&self) -> bool {
-        let is_unreadable = self.deps.engine().stats().is_unreadable;
+        let is_unreadable = self.deps.engine().read_failure().is_some();
         !self.deps.has_wrong_clock() && !is_unreadable && !self.is_closing()
     }
 

@@ -42,6 +42,15 @@ const MEMORY_FULL: &str =
     "the memory is full: reads and deletes work, writes fail. Delete keys, or raise memory_bytes";
 const DISK_FAILING: &str = "the disk has failed: this node stores no more data. Check the disk, then restart or replace the node";
 
+/// The end of an error with a long path. Gossip refuses a problem above 512 bytes.
+fn end_of(message: &str) -> &str {
+    const BYTES_MAX: usize = 300;
+    let mut starts = message.len().saturating_sub(BYTES_MAX)..message.len();
+    starts
+        .find_map(|start| message.get(start..))
+        .unwrap_or_default()
+}
+
 /// Whether a member with this problem refuses writes.
 pub(super) fn refuses_writes(problem: &str) -> bool {
     [DISK_FULL, MEMORY_FULL, DISK_FAILING].contains(&problem)
@@ -264,10 +273,13 @@ impl ProblemMonitor {
                 Check the disk. Load the archive or a backup with \"ringkeep cluster restore --bucket NAME --into NEW\". If that \
                 fails or lacks them, add --at with a time before the damage. Copy the keys back, then run \"ringkeep cluster repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
-        } else if stats.is_unreadable {
-            let text = "the disk fails to read a table: other members serve its keys, if they can. The log \
-                names the file, which is kept. Check the disk. If it stays so, replace the node";
-            found.insert(ProblemKind::DiskDamaged, text.to_owned());
+        } else if let Some(error) = self.engine.read_failure() {
+            let text = format!(
+                "the disk fails to read a table: {}. The file is kept, and other members serve its keys, if they \
+                can. Check the disk. If it stays so, replace the node",
+                end_of(error.message())
+            );
+            found.insert(ProblemKind::DiskDamaged, text);
         } else if stats.suspects_damage || !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
                 log names the keys. Check the disk";

@@ -129,11 +129,12 @@ fn refuse_reviving_loss(core: &NodeCore, topology: &Topology) -> Result<()> {
     )))
 }
 
-/// Damage that keeps the engines from opening after a power failure is salvaged by the next start.
+/// Lets the next start salvage damage that keeps the engines from opening, as after a power failure.
 fn advise_restart(error: Error, core: &NodeCore) -> Error {
-    let is_salvaged =
-        core.engine.opening().may_have_forgotten() && core.engine.stats().suspects_damage;
-    if error.kind() != ErrorKind::Corruption || !is_salvaged {
+    if error.kind() != ErrorKind::Corruption || !core.engine.stats().suspects_damage {
+        return error;
+    }
+    if let Err(error) = core.engine.salvage_at_next_start() {
         return error;
     }
     let advice = "Start the node again: it then checks all tables, and keeps what is readable";

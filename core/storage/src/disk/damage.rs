@@ -2,7 +2,6 @@
 //! scrub only one. The lost key ranges are reported. Once the caller has accepted the loss, salvaged tables replace
 //! the damaged ones. An error of the disk is no evidence of damage: the check is repeated until the disk reads again.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,15 +21,12 @@ use ringkeep_base::watched::Watched;
 const REMOVED_MAX: usize = 1_024;
 /// This file in the table folder exists from a suspicion until its repair.
 const SUSPECTED: &str = "suspected";
+/// This file in the table folder exists from a start that has failed on damage until the next one has salvaged it.
+pub(super) const BLOCKS_START: &str = "blocks-start";
 
 /// Whether a check of the tables may find the cause of this error.
 pub(super) fn calls_for_check(error: &Error) -> bool {
     error.kind() == ErrorKind::Corruption || is_disk_failure(error)
-}
-
-/// Whether an earlier run has suspected the tables in this folder, and has ended before their repair.
-pub(super) fn was_suspected(folder: &Path) -> bool {
-    folder.join(SUSPECTED).exists()
 }
 
 /// State of damage detection and repair.
@@ -45,8 +41,8 @@ struct State {
     suspected: bool,
     /// A table that the scrub suspects.
     suspect: Option<u64>,
-    /// Whether the last check or repair has met an error of the disk.
-    is_unreadable: bool,
+    /// The error of the disk that has ended the last check or repair.
+    read_failure: Option<Error>,
     /// Damaged tables that have not been replaced yet.
     found: Arc<Vec<SalvagedTable>>,
     /// The table list in which a check found nothing. `Corruption` there is no damage on disk.
@@ -81,21 +77,15 @@ impl Damage {
             .look(|state| state.suspected || state.suspect.is_some() || !state.found.is_empty())
     }
 
-    /// Whether errors of the disk keep a check or a repair from ending.
-    pub(super) fn is_unreadable(&self) -> bool {
-        self.state.look(|state| state.is_unreadable)
+    pub(super) fn read_failure(&self) -> Option<Error> {
+        self.state.look(|state| state.read_failure.clone())
     }
 
-    /// Notes and returns whether a check or a repair has ended with an error of the disk. Logs the first one.
+    /// Notes and returns whether a check or a repair has ended with an error of the disk.
     fn note_disk_failure(&self, ended: &Result<()>) -> bool {
         let failure = ended.as_ref().err().filter(|error| is_disk_failure(error));
-        if failure.is_some() != self.is_unreadable() {
-            self.state
-                .change(|state| state.is_unreadable = failure.is_some());
-            if let Some(error) = failure {
-                tracing::error!(reason = error.message(), "the disk fails to read a table");
-            }
-        }
+        self.state
+            .change(|state| state.read_failure = failure.cloned());
         failure.is_some()
     }
 
@@ -177,7 +167,7 @@ impl Shared {
 
     /// Checks the tables now, if the last run has ended before it could repair them.
     pub(super) fn resume_suspicion(&self) {
-        if was_suspected(&self.tables.folder) {
+        if self.tables.folder.join(SUSPECTED).exists() {
             self.suspect_damage();
             let _repeated_in_the_background = self.salvage();
         }

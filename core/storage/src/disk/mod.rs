@@ -353,6 +353,15 @@ impl Engine for DiskEngine {
         Box::pin(self.shared.accept_damage(older))
     }
 
+    fn read_failure(&self) -> Option<Error> {
+        self.shared.damage.read_failure()
+    }
+
+    fn salvage_at_next_start(&self) -> Result<()> {
+        let path = self.shared.tables.folder.join(damage::BLOCKS_START);
+        std::fs::write(&path, "").map_err(|error| Error::io(path.display(), error))
+    }
+
     fn accept_opening(&self) -> Result<()> {
         self.shared.accept_opening()
     }

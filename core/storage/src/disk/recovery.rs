@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use super::DiskSettings;
-use super::damage::{calls_for_check, was_suspected};
+use super::damage::{BLOCKS_START, calls_for_check};
 use super::directory::{Directory, LOG, LastRun, OWN, OWN_EXPECTED, TABLES};
 use super::dropped::Dropped;
 use super::frame::Logged;
@@ -40,9 +40,8 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let folder = directory.path().join(TABLES);
     let (tables, mut lost) = Tables::open(folder, &settings, &mark_doubt)?;
     let remembered = remember_dropped(&tables, &dropped);
-    // After a power failure, a node must read the state of its shards before it can repair anything.
-    let blocks_start = opening.may_have_forgotten() && was_suspected(&tables.folder);
-    if blocks_start || remembered.as_ref().is_err_and(calls_for_check) {
+    let blocks_start = tables.folder.join(BLOCKS_START);
+    if blocks_start.exists() || remembered.as_ref().is_err_and(calls_for_check) {
         let salvaged = tables.find_damage(&|_| true)?;
         if !salvaged.is_empty() {
             mark_doubt()?;
@@ -50,6 +49,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         }
         lost.extend(salvaged.into_iter().map(|salvaged| salvaged.lost));
         remember_dropped(&tables, &dropped)?;
+        let _checked_again = std::fs::remove_file(blocks_start);
     } else {
         remembered?;
     }

@@ -203,6 +203,7 @@ fn a_deleted_key_does_not_return_if_its_block_reads_well_after_the_salvage() {
 fn a_table_that_the_disk_cannot_read_is_reported_and_kept() {
     let sample = Sample::after(flushed);
     let table = files(&sample.whole.join("tables/tables")).remove(0);
+    let name = table.file_name().unwrap().to_str().unwrap();
     let engine = open(&sample.whole).unwrap();
     // The second failure follows a check that has found nothing.
     for number in [0, 1] {
@@ -210,35 +211,32 @@ fn a_table_that_the_disk_cannot_read_is_reported_and_kept() {
         super::damage_tests::while_unreadable(&table, || {
             assert_eq!(engine.get(&key(number)).unwrap_err().kind(), ErrorKind::Io);
             assert!(!engine.shared.salvage().unwrap());
-            assert!(engine.stats().is_unreadable);
+            let failure = engine.read_failure().unwrap();
+            assert!(failure.message().contains(name), "{failure}");
             put(&engine, COUNT + number).unwrap();
         });
         assert!(engine.shared.salvage().unwrap());
         let stats = engine.stats();
-        assert!(!stats.is_unreadable && !stats.suspects_damage && stats.damages == 0);
+        assert!(engine.read_failure().is_none() && !stats.suspects_damage && stats.damages == 0);
     }
     assert!((0..COUNT).all(|number| engine.get(&key(number)).unwrap() == Some(value(number))));
 }
 
 #[test]
-fn a_start_after_a_power_failure_salvages_the_tables_that_were_suspected() {
-    let sample = Sample::after(|engine| engine.flush().unwrap());
+fn a_start_salvages_suspected_tables_only_if_the_last_one_has_failed_on_them() {
+    let sample = Sample::after(flushed);
     let table = files(&sample.whole.join("tables/tables")).remove(0);
     let path = sample.with(&table, |bytes| bytes[100] ^= 0x20);
-    let mut settings = settings();
-    settings.boot = "another".to_owned();
-    settings.durability = Durability::Interval;
-    drop(DiskEngine::open(path, settings.clone()).unwrap());
-    settings.boot = "a third".to_owned();
-    let engine = DiskEngine::open(path, settings.clone()).unwrap();
+    open(path).unwrap().get(&key(8)).unwrap_err();
+    // As after a power failure.
+    fs::remove_file(path.join("STATE")).unwrap();
+    let engine = open(path).unwrap();
     assert_eq!(engine.lost_at_opening(), []);
-    assert_eq!(
-        engine.get(&key(8)).unwrap_err().kind(),
-        ErrorKind::Corruption
-    );
-    engine.close().unwrap();
+    engine.salvage_at_next_start().unwrap();
+    drop(engine);
 
-    let engine = DiskEngine::open(path, settings).unwrap();
+    let engine = open(path).unwrap();
     assert_eq!(engine.lost_at_opening().len(), 1);
     assert_eq!(engine.get(&key(8)).unwrap(), None);
+    assert!(!path.join("tables/blocks-start").exists());
 }

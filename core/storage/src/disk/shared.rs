@@ -575,7 +575,6 @@ impl Shared {
             background_failures,
             torn_bytes: self.found.torn_bytes,
             suspects_damage: self.damage.is_pending(),
-            is_unreadable: self.damage.is_unreadable(),
             damages: self.damage.count(),
             is_full: self.log.reserve.is_spent(),
             memory_percent: None,
