@@ -146,7 +146,7 @@ class Transaction {
   }
 
  private:
-  friend class Bucket;
+  friend class StrongBucket;
   explicit Transaction(rk_transaction *transaction) noexcept : transaction_(transaction) {}
   struct Restart {};  // Ends a run whose next read would break its snapshot.
   // Runs the steps once and commits. False after a conflict: they have to run again.
@@ -234,7 +234,7 @@ class Queue {
       return std::nullopt;
     }
   }
-  friend class Bucket;
+  friend class StrongBucket;
   Queue(std::shared_ptr<rk_bucket> bucket, std::string_view name, std::int64_t max_attempts, Time backoff)
       : bucket_(std::move(bucket)), name_(name), max_attempts_(max_attempts), backoff_(backoff) {}
   template <typename Function, typename... Arguments>
@@ -247,12 +247,13 @@ class Queue {
   Time backoff_;
 };
 
-// A named keyspace of a store.
-class Bucket {
+// The operations that both kinds of bucket have. Copies share one handle.
+class CommonBucket {
  public:
-  explicit Bucket(rk_bucket *bucket) : bucket_(bucket, rk_bucket_free) {}
-  Bucket(Bucket &&) = default;
-  Bucket &operator=(Bucket &&) = default;
+  using Merge = std::function<std::optional<std::string>(const std::vector<std::string> &)>;
+  // No moves: an assignment may reach this virtual base twice.
+  CommonBucket(const CommonBucket &) = default;
+  CommonBucket &operator=(const CommonBucket &) = default;
 
   // The value that the resolver picks, or none.
   std::optional<std::string> get(std::string_view key, const Options &options = {}) const {
@@ -295,63 +296,12 @@ class Bucket {
     });
     return Receipt(out);
   }
-  // Adds by to a decimal integer. An absent key counts as 0. An existing value keeps its expiry. Only in strong
-  // buckets. Returns the sum.
-  std::int64_t incr(std::string_view key, std::int64_t by = 1, const Options &options = {}) {
-    rk_opts opts = options.raw();
-    std::int64_t out{};
-    detail::check([&](rk_error *error) {
-      return rk_incr(bucket_.get(), detail::bytes(key), by, &opts, &out, error);
-    });
-    return out;
-  }
-  // Appends to a value. An absent key counts as empty. An existing value keeps its expiry. Only in strong buckets.
-  // Returns the new length in bytes.
-  std::uint64_t append(std::string_view key, std::string_view value, const Options &options = {}) {
-    rk_opts opts = options.raw();
-    std::uint64_t out{};
-    detail::check([&](rk_error *error) {
-      return rk_append(bucket_.get(), detail::bytes(key), detail::bytes(value), &opts, &out, error);
-    });
-    return out;
-  }
-  // Gives a value a new time to live, without sending the value. With a ttl of 0, it never expires. The value gets a
-  // new version. Only in strong buckets. Returns whether the key exists.
-  bool touch(std::string_view key, std::chrono::milliseconds ttl, const Options &options = {}) {
-    rk_opts opts = options.raw();
-    std::int32_t out{};
-    detail::check([&](rk_error *error) {
-      return rk_touch(bucket_.get(), detail::bytes(key), ttl.count(), &opts, &out, error);
-    });
-    return out != 0;
-  }
-  // Counts a call against a limit that all processes share: limit calls in the time per. A call counts as cost calls,
-  // and a cost of 0 only looks. A refused call does not count. Only in strong buckets. Returns whether the call is
-  // allowed, how many more would be, and how long to wait after a refusal.
-  rk_rate_limit_result rate_limit(std::string_view key, std::uint64_t limit, std::chrono::milliseconds per, std::uint64_t cost = 1, const Options &options = {}) {
-    rk_opts opts = options.raw();
-    rk_rate_limit_result out{};
-    detail::check([&](rk_error *error) {
-      return rk_rate_limit(bucket_.get(), detail::bytes(key), limit, per.count(), cost, &opts, &out, error);
-    });
-    return out;
-  }
   // Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored.
   void publish(std::string_view channel, std::string_view value, const Options &options = {}) {
     rk_opts opts = options.raw();
     detail::check([&](rk_error *error) {
       return rk_publish(bucket_.get(), detail::bytes(channel), detail::bytes(value), &opts, error);
     });
-  }
-  // Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that were already
-  // deleted stay deleted. Only in strong buckets. Returns their number.
-  std::uint64_t delete_queue(std::string_view queue, const Options &options = {}) {
-    rk_opts opts = options.raw();
-    std::uint64_t out{};
-    detail::check([&](rk_error *error) {
-      return rk_delete_queue(bucket_.get(), detail::bytes(queue), &opts, &out, error);
-    });
-    return out;
   }
   // Counts the keys that have a value. Returns their number.
   std::uint64_t count(const Range &range = {}, const Options &options = {}) const {
@@ -375,59 +325,6 @@ class Bucket {
     return out;
   }
   // End of the generated operations.
-  // Merges the siblings of a key in an eventual bucket: stores the result of merge; no result deletes the key. An exception
-  // in merge ends the call and is thrown again here.
-  using Merge = std::function<std::optional<std::string>(const std::vector<std::string> &)>;
-  std::optional<std::string> merge(std::string_view key, const Merge &merge, const Options &options = {}) {
-    return change(rk_merge, key, merge, options);
-  }
-  // Changes a value in a strong bucket atomically, and returns the new one. update gets the present value, or none, and
-  // returns the new one; none deletes the key. It runs again if another writer changes the key meanwhile. If the call that
-  // the option retry repeats has taken effect, update does not run, and the result is the present value.
-  using Update = std::function<std::optional<std::string>(const std::optional<std::string> &)>;
-  std::optional<std::string> update(std::string_view key, const Update &update, const Options &options = {}) {
-    auto change_one = [&](const std::vector<std::string> &now) {
-      return update(now.empty() ? std::nullopt : std::optional<std::string>(now[0]));
-    };
-    return change(rk_update, key, change_one, options);
-  }
-  // Calls steps(Transaction &), writes all its changes at once, and returns what it returned. It runs again if another writer
-  // changes a key that it has read. After an exception nothing is written. All keys need the same {tag}. Strong buckets only.
-  // If the call that the option retry repeats has taken effect, steps does not run, and the result is Result().
-  template <typename Steps, typename Result = std::decay_t<std::invoke_result_t<Steps &, Transaction &>>>
-  Result transaction(Steps &&steps, const Options &options = {}) {
-    rk_transaction *raw = nullptr;
-    rk_opts opts = options.raw();
-    if (detail::check([&](rk_error *error) { return rk_begin(bucket_.get(), &opts, &raw, error); }) == RK_END) return Result();
-    Transaction transaction(raw);
-    if constexpr (std::is_void_v<Result>) {
-      while (!transaction.run([&] { steps(transaction); })) {}
-    } else {
-      std::optional<Result> result;
-      while (!transaction.run([&] { result.emplace(steps(transaction)); })) {}
-      return std::move(*result);
-    }
-  }
-  // Takes a lock, in the order of arrival. ttl: how long it lives after its holder has died, 10 s unless given. wait: how
-  // long to wait for another holder, as long as the ttl unless given; then it throws ConditionFailed. permits: how many may
-  // hold it at once. Strong buckets only.
-  Lock lock(std::string_view key, Time ttl = std::nullopt, Time wait = std::nullopt, std::uint32_t permits = 1) {
-    rk_lock_handle *raw = nullptr;
-    detail::call(rk_semaphore, get(), detail::bytes(key), permits, detail::ms(ttl), detail::ms(wait), &raw);
-    return Lock(raw);
-  }
-  // Returns the value of a key. If there is none, one process calls compute and stores the result with the option ttl. The
-  // others wait for it, for 60 s unless wait is given. Strong buckets only.
-  std::string get_or_set(std::string_view key, const std::function<std::string()> &compute, const Options &options = {},
-                         Time wait = std::nullopt) {
-    auto computed = [&](const std::vector<std::string> &) { return compute(); };
-    return change(rk_get_or_set, key, computed, options, detail::ms(wait)).value();
-  }
-  // A queue of jobs, whose name is apart from the keys. A job that it claims is dead after max_attempts, 5 unless given.
-  // backoff is the pause after its first failure, 4 s unless given.
-  Queue queue(std::string_view name, std::int64_t max_attempts = -1, Time backoff = std::nullopt) {
-    return Queue(bucket_, name, max_attempts, backoff);
-  }
   // Gives the present value of a key, and then its latest state after each change. If the cluster is away for the
   // timeout, 30 s unless given, a step throws, and the watch continues.
   Feed<Change> watch(std::string_view key, Time timeout = std::nullopt) const {
@@ -485,14 +382,8 @@ class Bucket {
   }
   rk_bucket *get() const noexcept { return bucket_.get(); }
 
- private:
-  template <typename Item, typename Open, typename... More>
-  Feed<Item> feed(Open open, std::string_view name, More... more) const {
-    rk_feed *raw = nullptr;
-    detail::call(open, get(), detail::bytes(name), more..., &raw);
-    return Feed<Item>(raw);
-  }
-  struct MergeCall { const Merge *merge; std::exception_ptr thrown; };
+ protected:
+  CommonBucket() = default;
   template <typename Operation, typename... More>
   std::optional<std::string> change(Operation operation, std::string_view key, const Merge &merge, const Options &options,
                                     More... more) {
@@ -509,6 +400,16 @@ class Bucket {
     }
     return detail::value(Entry(raw));
   }
+  std::shared_ptr<rk_bucket> bucket_;  // Its queues share it.
+
+ private:
+  template <typename Item, typename Open, typename... More>
+  Feed<Item> feed(Open open, std::string_view name, More... more) const {
+    rk_feed *raw = nullptr;
+    detail::call(open, get(), detail::bytes(name), more..., &raw);
+    return Feed<Item>(raw);
+  }
+  struct MergeCall { const Merge *merge; std::exception_ptr thrown; };
   // Exceptions must not reach the C library, so they are kept and thrown again here.
   static rk_status change_in_c(void *user, const rk_entry *now, rk_bytes *out) noexcept {
     auto *change = static_cast<MergeCall *>(user);
@@ -532,7 +433,133 @@ class Bucket {
     for (const std::string &text : texts) raws.push_back(detail::bytes(text));
     return raws;
   }
-  std::shared_ptr<rk_bucket> bucket_;  // Its queues share it.
+};
+
+// The operations of a strong bucket. Give a bucket this type, and the compiler refuses the others.
+class StrongBucket : public virtual CommonBucket {
+ public:
+  // Start of the strong operations that scripts/generate writes. Do not edit.
+  // Adds by to a decimal integer. An absent key counts as 0. An existing value keeps its expiry. Only in strong
+  // buckets. Returns the sum.
+  std::int64_t incr(std::string_view key, std::int64_t by = 1, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    std::int64_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_incr(bucket_.get(), detail::bytes(key), by, &opts, &out, error);
+    });
+    return out;
+  }
+  // Appends to a value. An absent key counts as empty. An existing value keeps its expiry. Only in strong buckets.
+  // Returns the new length in bytes.
+  std::uint64_t append(std::string_view key, std::string_view value, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    std::uint64_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_append(bucket_.get(), detail::bytes(key), detail::bytes(value), &opts, &out, error);
+    });
+    return out;
+  }
+  // Gives a value a new time to live, without sending the value. With a ttl of 0, it never expires. The value gets a
+  // new version. Only in strong buckets. Returns whether the key exists.
+  bool touch(std::string_view key, std::chrono::milliseconds ttl, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    std::int32_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_touch(bucket_.get(), detail::bytes(key), ttl.count(), &opts, &out, error);
+    });
+    return out != 0;
+  }
+  // Counts a call against a limit that all processes share: limit calls in the time per. A call counts as cost calls,
+  // and a cost of 0 only looks. A refused call does not count. Only in strong buckets. Returns whether the call is
+  // allowed, how many more would be, and how long to wait after a refusal.
+  rk_rate_limit_result rate_limit(std::string_view key, std::uint64_t limit, std::chrono::milliseconds per, std::uint64_t cost = 1, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    rk_rate_limit_result out{};
+    detail::check([&](rk_error *error) {
+      return rk_rate_limit(bucket_.get(), detail::bytes(key), limit, per.count(), cost, &opts, &out, error);
+    });
+    return out;
+  }
+  // Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that were already
+  // deleted stay deleted. Only in strong buckets. Returns their number.
+  std::uint64_t delete_queue(std::string_view queue, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    std::uint64_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_delete_queue(bucket_.get(), detail::bytes(queue), &opts, &out, error);
+    });
+    return out;
+  }
+  // End of the generated strong operations.
+  // Changes a value atomically, and returns the new one. update gets the present value, or none, and
+  // returns the new one; none deletes the key. It runs again if another writer changes the key meanwhile. If the call that
+  // the option retry repeats has taken effect, update does not run, and the result is the present value.
+  using Update = std::function<std::optional<std::string>(const std::optional<std::string> &)>;
+  std::optional<std::string> update(std::string_view key, const Update &update, const Options &options = {}) {
+    auto change_one = [&](const std::vector<std::string> &now) {
+      return update(now.empty() ? std::nullopt : std::optional<std::string>(now[0]));
+    };
+    return change(rk_update, key, change_one, options);
+  }
+  // Calls steps(Transaction &), writes all its changes at once, and returns what it returned. It runs again if another writer
+  // changes a key that it has read. After an exception nothing is written. All keys need the same {tag}.
+  // If the call that the option retry repeats has taken effect, steps does not run, and the result is Result().
+  template <typename Steps, typename Result = std::decay_t<std::invoke_result_t<Steps &, Transaction &>>>
+  Result transaction(Steps &&steps, const Options &options = {}) {
+    rk_transaction *raw = nullptr;
+    rk_opts opts = options.raw();
+    if (detail::check([&](rk_error *error) { return rk_begin(bucket_.get(), &opts, &raw, error); }) == RK_END) return Result();
+    Transaction transaction(raw);
+    if constexpr (std::is_void_v<Result>) {
+      while (!transaction.run([&] { steps(transaction); })) {}
+    } else {
+      std::optional<Result> result;
+      while (!transaction.run([&] { result.emplace(steps(transaction)); })) {}
+      return std::move(*result);
+    }
+  }
+  // Takes a lock, in the order of arrival. ttl: how long it lives after its holder has died, 10 s unless given. wait: how
+  // long to wait for another holder, as long as the ttl unless given; then it throws ConditionFailed. permits: how many may
+  // hold it at once.
+  Lock lock(std::string_view key, Time ttl = std::nullopt, Time wait = std::nullopt, std::uint32_t permits = 1) {
+    rk_lock_handle *raw = nullptr;
+    detail::call(rk_semaphore, get(), detail::bytes(key), permits, detail::ms(ttl), detail::ms(wait), &raw);
+    return Lock(raw);
+  }
+  // Returns the value of a key. If there is none, one process calls compute and stores the result with the option ttl. The
+  // others wait for it, for 60 s unless wait is given.
+  std::string get_or_set(std::string_view key, const std::function<std::string()> &compute, const Options &options = {},
+                         Time wait = std::nullopt) {
+    auto computed = [&](const std::vector<std::string> &) { return compute(); };
+    return change(rk_get_or_set, key, computed, options, detail::ms(wait)).value();
+  }
+  // A queue of jobs, whose name is apart from the keys. A job that it claims is dead after max_attempts, 5 unless given.
+  // backoff is the pause after its first failure, 4 s unless given.
+  Queue queue(std::string_view name, std::int64_t max_attempts = -1, Time backoff = std::nullopt) {
+    return Queue(bucket_, name, max_attempts, backoff);
+  }
+
+ protected:
+  StrongBucket() = default;
+};
+
+// The operations of an eventual bucket. Give a bucket this type, and the compiler refuses the others.
+class EventualBucket : public virtual CommonBucket {
+ public:
+  // Merges the siblings of a key: stores the result of merge; no result deletes the key. An exception
+  // in merge ends the call and is thrown again here.
+  std::optional<std::string> merge(std::string_view key, const Merge &merge, const Options &options = {}) {
+    return change(rk_merge, key, merge, options);
+  }
+
+ protected:
+  EventualBucket() = default;
+};
+
+// A named keyspace of a store, of either kind. An operation of the other kind throws InvalidArgument.
+class Bucket : public StrongBucket, public EventualBucket {
+ public:
+  explicit Bucket(rk_bucket *bucket) { bucket_.reset(bucket, rk_bucket_free); }
 };
 
 // A long operation. It continues without its handle.

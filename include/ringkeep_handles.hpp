@@ -73,7 +73,7 @@ class Lock {
   void release() { detail::call(rk_lock_release, lock_.get()); }
 
  private:
-  friend class Bucket;
+  friend class StrongBucket;
   explicit Lock(rk_lock_handle *lock) noexcept : lock_(lock) {}
   struct Release {
     // The lock becomes free after its ttl if this fails.
@@ -152,7 +152,7 @@ class Feed {
   rk_feed *get() const noexcept { return feed_.get(); }
 
  private:
-  friend class Bucket;
+  friend class CommonBucket;
   explicit Feed(rk_feed *feed) noexcept : feed_(feed) {}
   detail::Owned<rk_feed, rk_feed_free> feed_;
 };
@@ -183,7 +183,7 @@ class Mirror {
   void close() noexcept { rk_mirror_close(mirror_.get()); }
 
  private:
-  friend class Bucket;
+  friend class CommonBucket;
   explicit Mirror(rk_mirror_handle *mirror) noexcept : mirror_(mirror) {}
   detail::Owned<rk_mirror_handle, rk_mirror_free> mirror_;
 };

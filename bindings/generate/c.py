@@ -102,7 +102,10 @@ def files() -> Files:
     failures = [error for error in ERRORS.values() if error.number < 0]
     return {
         "ffi/src/operations.rs": rust_file(about, IMPORTS, *map(functions, METHODS)),
-        "include/ringkeep.hpp": {"operations": lines(*map(method, METHODS))},
+        "include/ringkeep.hpp": {
+            "operations": lines(*(method(operation) for operation in METHODS if not operation.strong)),
+            "strong operations": lines(*(method(operation) for operation in METHODS if operation.strong)),
+        },
         "include/ringkeep_errors.hpp": {
             "errors": lines(*(exception(error) for error in ERRORS.values() if error.code not in WITH_VALUES)),
             "cases": lines(*(f"case RK_{error.code}: throw {error.name}(error);" for error in failures)),

@@ -17,7 +17,7 @@ static bool fails(const std::function<void()> &call) {
   return false;
 }
 
-static bool conditions_and_counters(ringkeep::Bucket &db) {
+static bool conditions_and_counters(ringkeep::StrongBucket &db) {
   using ringkeep::Options;
   std::uint64_t first = db.put("seat", "Ada", Options().if_absent()).version();
   std::uint64_t second = db.put("seat", "Bob", Options().if_match(first)).version();
@@ -34,7 +34,7 @@ static bool conditions_and_counters(ringkeep::Bucket &db) {
          db.touch("log", std::chrono::hours(1)) && db.read("log").expires(0) && !db.touch("free", std::chrono::hours(1));
 }
 
-static bool transactions(ringkeep::Bucket &db) {
+static bool transactions(ringkeep::StrongBucket &db) {
   db.put("{bank}:ada", "100");
   int runs = 0;
   int balance = db.transaction([&](ringkeep::Transaction &steps) {
@@ -61,7 +61,7 @@ static bool transactions(ringkeep::Bucket &db) {
   return good && db.get("{bank}:ada") == "40" && !db.get("{bank}:bob");
 }
 
-static bool locks(ringkeep::Bucket &db) {
+static bool locks(ringkeep::StrongBucket &db) {
   std::uint64_t fence = 0;
   {
     ringkeep::Lock lock = db.lock("report");
@@ -101,7 +101,7 @@ static bool queues(ringkeep::Store &db) {
   return !mail.claim() && mail.stats().waiting == 1 && mail.stats().claimed == 0;
 }
 
-static bool limits_and_caches(ringkeep::Bucket &db) {
+static bool limits_and_caches(ringkeep::StrongBucket &db) {
   using namespace std::chrono_literals;
   auto first = db.lock("gpu", std::nullopt, WAIT, 2), second = db.lock("gpu", std::nullopt, WAIT, 2);
   auto give_up = []() -> std::string { throw std::logic_error("enough"); };
@@ -129,13 +129,25 @@ static bool feeds_and_mirrors(ringkeep::Bucket &db) {
          room.next(WAIT).value().value == "hi" && !room.next(std::chrono::milliseconds(1));
 }
 
+template <typename Bucket, typename = void>
+constexpr bool can_count = false;
+template <typename Bucket>
+constexpr bool can_count<Bucket, std::void_t<decltype(&Bucket::incr)>> = true;
+template <typename Bucket, typename = void>
+constexpr bool can_merge = false;
+template <typename Bucket>
+constexpr bool can_merge<Bucket, std::void_t<decltype(&Bucket::merge)>> = true;
+static_assert(can_count<ringkeep::StrongBucket> && !can_merge<ringkeep::StrongBucket>);
+static_assert(can_merge<ringkeep::EventualBucket> && !can_count<ringkeep::EventualBucket>);
+
 // Each kind of bucket refuses the options of the other.
 static bool kinds(ringkeep::Store &db) {
   using ringkeep::Consistency;
   using ringkeep::InvalidArgument;
   using ringkeep::Options;
   db.admin("create_bucket", "{\"name\": \"carts\", \"kind\": \"eventual\"}");
-  auto carts = db.bucket("carts");
+  auto carts = db.bucket("default");
+  carts = db.bucket("carts");
   db.put("kind", "strong");
   carts.put("kind", "eventual", Options().consistency(Consistency::one));
   return db.get("kind", Options().consistency(Consistency::one)) == "strong" &&
@@ -187,7 +199,8 @@ int main() {
     return name.value() + " Lovelace";
   });
   db.admin("create_bucket", "{\"name\": \"lists\", \"kind\": \"eventual\"}");
-  auto merged = db.bucket("lists").merge("k", [](const std::vector<std::string> &siblings) -> std::optional<std::string> {
+  ringkeep::EventualBucket lists = db.bucket("lists");
+  auto merged = lists.merge("k", [](const std::vector<std::string> &siblings) -> std::optional<std::string> {
     return std::to_string(siblings.size()) + " siblings";
   });
   std::string names;
