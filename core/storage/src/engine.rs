@@ -496,7 +496,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// - `InvalidArgument` if a key or the batch exceeds its limits, `Closed`.
     fn apply(&self, batch: Batch) -> Result<Lsn>;
 
-    /// Begins a table with keys of a range of user data. `None` if the engine has no tables, or no room for another writer.
+    /// Begins a table with keys of a range of user data. `None` if the engine has no tables, or cannot add another one now.
     fn table_writer(&self, _range: Bounds) -> Option<Box<dyn TableWriter>> {
         None
     }

@@ -62,6 +62,7 @@ struct State {
     held: bool,
     full: bool,
     failing: bool,
+    unreadable: bool,
     /// Whether the broken disk has refused something. Until then, batches still enter the buffer.
     has_refused: bool,
     /// Bytes that lookups and scans have returned.
@@ -92,6 +93,7 @@ impl Default for State {
             held: false,
             full: false,
             failing: false,
+            unreadable: false,
             has_refused: false,
             bytes_read: 0,
             opening: Opening {
@@ -294,6 +296,11 @@ impl MemoryDisk {
     pub fn set_failing(&self, failing: bool) {
         self.0.lock().failing = failing;
     }
+
+    /// Simulates a bad sector, which fails every `get`, or ends that.
+    pub fn set_unreadable(&self, unreadable: bool) {
+        self.0.lock().unreadable = unreadable;
+    }
 }
 
 /// An engine on a `MemoryDisk`.
@@ -367,6 +374,9 @@ impl Engine for MemoryEngine {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let mut state = self.state()?;
+        if state.unreadable {
+            return Err(Error::new(ErrorKind::Io, "the memory disk is unreadable"));
+        }
         let value = state.current.get(key);
         let bytes = value.as_ref().map_or(0, Bytes::len);
         state.bytes_read += bytes as u64;

@@ -52,8 +52,12 @@ impl Strong {
                     let mark = archived.get(&id).copied();
                     self.prune(id, mark);
                     let position = match replicas.whole_position(id) {
-                        // A damaged replica must not hold up the others.
-                        Err(error) if error.kind() == ErrorKind::Corruption => None,
+                        // A damaged or unreadable replica must not hold up the others.
+                        Err(error)
+                            if matches!(error.kind(), ErrorKind::Corruption | ErrorKind::Io) =>
+                        {
+                            None
+                        }
                         position => position?,
                     };
                     let mark = mark.unwrap_or_default();

@@ -129,7 +129,11 @@ fn merge_body(shared: &Shared) {
     shared.order_replayed();
     let mut ticks = Ticks::new(shared);
     while shared.wait_for_merge_request(TICK) {
-        let merged = match shared.salvage() {
+        let salvaged = shared.salvage();
+        if let Some(error) = shared.damage.read_failure() {
+            shared.fail_ingests(&error);
+        }
+        let merged = match salvaged {
             Ok(true) => merge(shared, &mut || ticks.run_if_due(shared)),
             // Compaction would fail until the disk reads again, or the loss is accepted. Flushes go on meanwhile.
             Ok(false) => {

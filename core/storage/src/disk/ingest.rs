@@ -200,6 +200,7 @@ impl Shared {
         all.retain(|ingest| ingest.strong_count() > 0);
         if all.len() >= WRITERS_MAX
             || self.log.reserve.is_spent()
+            || self.damage.read_failure().is_some()
             || !self.dropped.within(&range.from, &range.to).is_empty()
         {
             return None;
@@ -300,6 +301,15 @@ impl Shared {
             drop(ingest);
             let _caller_has_gone = added.send(result);
         }
+    }
+
+    /// Gives up all tables, because no compaction can add them. Their callers try again through the log.
+    pub(super) fn fail_ingests(&self, error: &Error) {
+        for ingest in self.ingests.all() {
+            ingest.failure.get_or_init(|| error.clone());
+        }
+        let _alone = self.merging.lock();
+        self.add_finished();
     }
 
     fn add(&self, ingest: &Ingest, run: &Run) -> Result<()> {

@@ -181,3 +181,22 @@ fn a_delta_whose_base_is_damaged_counts_as_lost() {
     );
     assert_eq!(engine.get(&key(1)).unwrap(), None);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn no_table_waits_for_a_disk_that_cannot_read_another() {
+    let directory = TempDir::new().unwrap();
+    let engine = open(directory.path()).unwrap();
+    wait(table(&engine, 0..2_000).finish()).unwrap();
+    let unreadable = super::tests::files(&engine.shared.tables.folder.join("tables")).remove(0);
+    let begun = table(&engine, 2_000..4_000);
+    engine.shared.tables.release_files();
+    super::damage_tests::while_unreadable(&unreadable, || {
+        engine.get(&key(0)).unwrap_err();
+        assert_eq!(wait(begun.finish()).unwrap_err().kind(), ErrorKind::Io);
+        assert!(engine.table_writer(bounds(&(2_000..4_000))).is_none());
+    });
+    assert!(engine.shared.salvage().unwrap());
+    wait(table(&engine, 2_000..4_000).finish()).unwrap();
+    assert_eq!(count(&engine), 4_000);
+}

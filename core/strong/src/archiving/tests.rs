@@ -307,6 +307,21 @@ async fn a_poll_loads_no_replica_and_reads_its_backlog_once() {
 }
 
 #[tokio::test]
+async fn an_unreadable_replica_is_listed_as_doubted_and_fails_no_poll() {
+    let disk = MemoryDisk::new();
+    let (strong, _) = alone_in(&disk, Durability::Sync, |_| {});
+    let mut history = History::new(&strong);
+    history.write_many(2).await;
+    strong.replicas.unload();
+    strong.replicas.unload();
+    for (unreadable, position) in [(true, None), (false, Some(history.position()))] {
+        disk.set_unreadable(unreadable);
+        let ahead = ahead_of(&strong, Position::default()).await;
+        assert_eq!(ahead, [(shard(1), position)]);
+    }
+}
+
+#[tokio::test]
 async fn a_replica_that_may_lack_data_is_always_listed() {
     let (strong, _) = alone();
     let mut history = History::new(&strong);
