@@ -37,8 +37,6 @@ nav:
       - Strong or eventual?: docs/STRONG-OR-EVENTUAL.md
       - Concepts: docs/CONCEPTS.md
       - Guarantees: docs/GUARANTEES.md
-      - Known issues: docs/KNOWN_ISSUES.md
-      - Benchmarks: docs/BENCHMARKS.md
   - Operations:
       - Operations: docs/OPERATIONS.md
       - Upgrades and rollbacks: docs/UPGRADES.md
@@ -53,6 +51,8 @@ nav:
   - Development:
       - Architecture: ARCHITECTURE.md
       - Contributing: CONTRIBUTING.md
+      - Known issues: docs/KNOWN_ISSUES.md
+      - Benchmarks: docs/BENCHMARKS.md
       - Gaps in the tests: docs/internals/GAPS.md
       - Tests on Kubernetes: tests/kubernetes/README.md
       - Changelog: CHANGELOG.md

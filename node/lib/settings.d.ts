@@ -20,7 +20,10 @@ export interface TimeoutSettings {
    * owner sooner. Connecting may take half as long, but at least a second.
    */
   peer_ms?: number | undefined
-  /** How long `close` waits for running operations. Longer ones fail. With an archive, the default is 25 s. */
+  /**
+   * How long `close` waits for running operations. Longer ones fail. The default is 25 s with an archive, with
+   * `RINGKEEP_EPHEMERAL`, and while a worker runs.
+   */
   close_ms?: number | undefined
 }
 

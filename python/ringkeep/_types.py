@@ -145,8 +145,8 @@ class TimeoutSettings(TypedDict, total=False):
 
     - `peer_ms`: Time limit for the answer of another node. Long enough for a few slow disk reads. A shorter
       limit tries the next owner sooner. Connecting may take half as long, but at least a second.
-    - `close_ms`: How long `close` waits for running operations. Longer ones fail. With an archive, the default
-      is 25 s.
+    - `close_ms`: How long `close` waits for running operations. Longer ones fail. The default is 25 s with an
+      archive, with `RINGKEEP_EPHEMERAL`, and while a worker runs.
     """
 
     peer_ms: int

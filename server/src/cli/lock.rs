@@ -42,7 +42,7 @@ pub(super) struct Lock {
     /// How long to wait while another process holds the lock; 0 fails at once. The default is that of --ttl.
     #[arg(long, value_parser = duration::parse, value_name = "TIME")]
     pub(super) wait: Option<Duration>,
-    /// How many may hold the lock at once. All must give the same number.
+    /// How many may hold the lock at once. This process gets in while fewer than this number do.
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub(super) permits: u32,
     /// Name of a strong bucket.

@@ -22,7 +22,8 @@ define_settings! {
         /// Time limit for the answer of another node. Long enough for a few slow disk reads. A shorter limit
         /// tries the next owner sooner. Connecting may take half as long, but at least a second.
         peer_ms: u64 = 2_000, 1..=TIMEOUT_MS_MAX;
-        /// How long `close` waits for running operations. Longer ones fail. With an archive, the default is 25 s.
+        /// How long `close` waits for running operations. Longer ones fail. The default is 25 s with an archive, with
+        /// `RINGKEEP_EPHEMERAL`, and while a worker runs.
         close_ms: u64 = 5_000, 0..=TIMEOUT_MS_MAX;
     }
 }
