@@ -251,9 +251,7 @@ class Queue {
 class CommonBucket {
  public:
   using Merge = std::function<std::optional<std::string>(const std::vector<std::string> &)>;
-  // No moves: an assignment may reach this virtual base twice.
-  CommonBucket(const CommonBucket &) = default;
-  CommonBucket &operator=(const CommonBucket &) = default;
+  explicit CommonBucket(rk_bucket *bucket) : bucket_(bucket, rk_bucket_free) {}
 
   // The value that the resolver picks, or none.
   std::optional<std::string> get(std::string_view key, const Options &options = {}) const {
@@ -383,7 +381,6 @@ class CommonBucket {
   rk_bucket *get() const noexcept { return bucket_.get(); }
 
  protected:
-  CommonBucket() = default;
   template <typename Operation, typename... More>
   std::optional<std::string> change(Operation operation, std::string_view key, const Merge &merge, const Options &options,
                                     More... more) {
@@ -436,8 +433,9 @@ class CommonBucket {
 };
 
 // The operations of a strong bucket. Give a bucket this type, and the compiler refuses the others.
-class StrongBucket : public virtual CommonBucket {
+class StrongBucket : public CommonBucket {
  public:
+  using CommonBucket::CommonBucket;
   // Start of the strong operations that scripts/generate writes. Do not edit.
   // Adds by to a decimal integer. An absent key counts as 0. An existing value keeps its expiry. Only in strong
   // buckets. Returns the sum.
@@ -538,29 +536,31 @@ class StrongBucket : public virtual CommonBucket {
   Queue queue(std::string_view name, std::int64_t max_attempts = -1, Time backoff = std::nullopt) {
     return Queue(bucket_, name, max_attempts, backoff);
   }
-
- protected:
-  StrongBucket() = default;
 };
 
-// The operations of an eventual bucket. Give a bucket this type, and the compiler refuses the others.
-class EventualBucket : public virtual CommonBucket {
+class Bucket;
+
+// The operations of an eventual bucket. Copy a bucket to this type, and the compiler refuses the others.
+class EventualBucket : public CommonBucket {
  public:
+  EventualBucket(const Bucket &bucket);
   // Merges the siblings of a key: stores the result of merge; no result deletes the key. An exception
   // in merge ends the call and is thrown again here.
   std::optional<std::string> merge(std::string_view key, const Merge &merge, const Options &options = {}) {
     return change(rk_merge, key, merge, options);
   }
-
- protected:
-  EventualBucket() = default;
 };
 
 // A named keyspace of a store, of either kind. An operation of the other kind throws InvalidArgument.
-class Bucket : public StrongBucket, public EventualBucket {
+class Bucket : public StrongBucket {
  public:
-  explicit Bucket(rk_bucket *bucket) { bucket_.reset(bucket, rk_bucket_free); }
+  using StrongBucket::StrongBucket;
+  std::optional<std::string> merge(std::string_view key, const Merge &merge, const Options &options = {}) {
+    return EventualBucket(*this).merge(key, merge, options);
+  }
 };
+
+inline EventualBucket::EventualBucket(const Bucket &bucket) : CommonBucket(bucket) {}
 
 // A long operation. It continues without its handle.
 class Task {

@@ -146,11 +146,11 @@ static bool kinds(ringkeep::Store &db) {
   using ringkeep::InvalidArgument;
   using ringkeep::Options;
   db.admin("create_bucket", "{\"name\": \"carts\", \"kind\": \"eventual\"}");
-  auto carts = db.bucket("default");
-  carts = db.bucket("carts");
+  auto carts = db.bucket("carts");
   db.put("kind", "strong");
   carts.put("kind", "eventual", Options().consistency(Consistency::one));
-  return db.get("kind", Options().consistency(Consistency::one)) == "strong" &&
+  auto first = [](const std::vector<std::string> &siblings) { return siblings.at(0); };
+  return carts.merge("kind", first) == "eventual" && db.get("kind", Options().consistency(Consistency::one)) == "strong" &&
          carts.get("kind", Options().consistency(Consistency::quorum)) == "eventual" &&
          fails<InvalidArgument>([&] { db.get("kind", Options().consistency(Consistency::quorum)); }) &&
          fails<InvalidArgument>([&] { db.put("kind", "x", Options().w(1)); }) &&
@@ -191,6 +191,10 @@ static bool from_env() {
   return shared && fails<ringkeep::InvalidArgument>([] { ringkeep::Store::from_env(); });
 }
 
+struct Application : ringkeep::Store {
+  Application() : Store(memory()) {}
+};
+
 int main() {
   auto db = ringkeep::Store::open("data-cpp");
   db.put("user:1", "Ada");
@@ -223,7 +227,7 @@ int main() {
               db.count() == 2 && db.get_many({"user:2", "nope"})[0] == "Grace" && db.erase("user:2").version() > 0 &&
               from_env();
   db.close();
-  auto strong = ringkeep::Store::memory();
+  Application strong;
   if (!conditions_and_counters(strong) || !transactions(strong) || !locks(strong) || !kinds(strong) || !queues(strong) ||
       !limits_and_caches(strong) || !feeds_and_mirrors(strong)) {
     std::cerr << "a strong bucket gave a wrong result\n";
