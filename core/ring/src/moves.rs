@@ -307,6 +307,8 @@ pub struct Report {
     pub has_archive: bool,
     /// The size of its data in bytes.
     pub stored_bytes: u64,
+    /// Whether its disk fails to read a table, so that it cannot serve all of its data.
+    pub unreadable: bool,
 }
 
 impl Report {

@@ -82,6 +82,7 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
         missed: BTreeMap::new(),
         closing: false,
         stored_bytes: 0,
+        unreadable: false,
     };
     topology
         .members
@@ -107,6 +108,32 @@ fn finish(topology: &mut Topology) -> usize {
         }
     }
     panic!("the moves do not end");
+}
+
+#[test]
+fn no_move_leaves_the_only_copy_on_an_unreadable_disk() {
+    let founded = sealed(3, plain);
+    let unreadable = *founded.members.keys().next().unwrap();
+    let plan = |topology: &Topology| {
+        let mut reports = reports(topology, |_| true);
+        reports.get_mut(&unreadable).unwrap().unreadable = true;
+        MovePlanner::new(topology, &reports).advance()
+    };
+    for n in [1, 2] {
+        let mut topology = resized(&founded, 0, Replicas::Count(n)).unwrap();
+        let is_safe = |partition: &PartitionId| {
+            let replicas = topology.replica_set(*partition, default_of(&topology));
+            replicas.following()[..] != [unreadable]
+        };
+        let safe: BTreeSet<_> = topology.partition_ids().filter(is_safe).collect();
+        assert_eq!(safe.len() == PARTITIONS as usize, n == 2);
+        assert_eq!(plan(&topology).start, safe);
+        // The disk fails only after all moves have begun.
+        topology = step(&topology).unwrap();
+        assert_eq!(plan(&topology).finish, safe);
+        finish(&mut topology);
+        assert_eq!(topology.move_plan().moving(), 0);
+    }
 }
 
 #[test]

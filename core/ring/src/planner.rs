@@ -116,6 +116,7 @@ impl<'a> MovePlanner<'a> {
     fn may_finish(&self, partition: PartitionId) -> bool {
         !self.topology.learners().delay_move(partition)
             && !self.goes_to_closing(partition)
+            && !self.goes_to_unreadable(partition)
             && self.is_copied(partition)
             && self
                 .topology
@@ -131,6 +132,24 @@ impl<'a> MovePlanner<'a> {
             .copiers(partition)
             .into_iter()
             .any(is_closing)
+    }
+
+    /// Whether an owner would delete data that only next owners with unreadable disks may have.
+    fn goes_to_unreadable(&self, partition: PartitionId) -> bool {
+        let is_readable = |node: &&NodeNumber| {
+            let report = self.reports.get(*node);
+            report.is_none_or(|report| !report.unreadable)
+        };
+        self.topology.kinds(partition).into_iter().any(|bucket| {
+            let replicas = self.topology.replica_set(partition, bucket);
+            let next = replicas.following();
+            let deletes =
+                |owner: &NodeNumber| !next.contains(owner) && !self.topology.is_removed(*owner);
+            let readable = next.iter().filter(is_readable).count();
+            readable < next.len()
+                && readable < copies_needed(next.len())
+                && replicas.present().iter().any(deletes)
+        })
     }
 
     /// Counts the partitions that must move before a member is ready. A learner only has to copy its own.
@@ -259,7 +278,7 @@ impl<'a> MovePlanner<'a> {
         // Beside a silent owner, requests would depend on the learner.
         let needs_learner = self.topology.learners().delay_move(partition)
             && !self.topology.holders(partition).into_iter().all(answers);
-        if needs_learner || self.goes_to_closing(partition) {
+        if needs_learner || self.goes_to_closing(partition) || self.goes_to_unreadable(partition) {
             return false;
         }
         let copiers = self.topology.move_plan().copiers(partition);

@@ -276,7 +276,7 @@ impl ProblemMonitor {
         } else if let Some(error) = self.engine.read_failure() {
             let text = format!(
                 "the disk fails to read a table: {}. The file is kept, and other members serve its keys, if they \
-                can. Check the disk. If it stays so, replace the node",
+                can. Moves that rely on its copies wait. Check the disk. If it stays so, replace the node",
                 end_of(error.message())
             );
             found.insert(ProblemKind::DiskDamaged, text);

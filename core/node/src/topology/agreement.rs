@@ -638,6 +638,7 @@ impl Agreement {
             closing,
             has_archive: self.settings.archive.is_some(),
             stored_bytes,
+            unreadable: self.engine.read_failure().is_some(),
             ..Report::default()
         };
         for engine in &serving.engines() {

@@ -161,7 +161,10 @@ fn merge_body(shared: &Shared) {
 fn refuse_writes_if_stuck(shared: &Shared, cause: Option<Error>) {
     let runs = shared.tables.view().runs;
     if runs >= RUNS_MAX {
-        let message = format!("compaction fails: {runs} runs of tables are waiting for it");
+        let mut message = format!("compaction fails: {runs} runs of tables are waiting for it");
+        if let Some(failure) = shared.damage.read_failure() {
+            message = format!("{message}: {}", failure.message());
+        }
         let error = match cause {
             Some(cause) if cause.is_exhaustion() => cause,
             _ => Error::new(ErrorKind::Io, message),

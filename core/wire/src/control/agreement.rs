@@ -125,5 +125,6 @@ extensible! {
         has_archive,
         stored_bytes,
         stranded: (SHARDS_MAX, ()),
+        unreadable,
     }
 }

@@ -294,6 +294,7 @@ fn topologies() -> Samples {
         closing: true,
         has_archive: true,
         stored_bytes: 1 << 40,
+        unreadable: true,
     };
     vec![
         ("learn", Kind::Learn(learn)),
