@@ -137,6 +137,17 @@ fn no_move_leaves_the_only_copy_on_an_unreadable_disk() {
 }
 
 #[test]
+fn a_copy_on_an_unreadable_disk_does_not_replace_that_of_a_dead_member() {
+    let topology = sealed(3, plain);
+    let dead = *topology.members.keys().next().unwrap();
+    let mut reports = reports(&topology, |node| node != dead);
+    let lost = |reports: &Reports| MovePlanner::new(&topology, reports).lost_without(dead, true);
+    assert_eq!(lost(&reports), []);
+    reports.values_mut().next().unwrap().unreadable = true;
+    assert_eq!(lost(&reports).len(), PARTITIONS as usize);
+}
+
+#[test]
 fn a_joiner_takes_its_share_by_moves_and_few_decrees() {
     let (mut topology, number) = sealed(3, plain).next().with_member(plain(3)).unwrap();
     assert_eq!(

@@ -365,7 +365,9 @@ impl<'a> MovePlanner<'a> {
                 let Some(report) = self.reports.get(*owner) else {
                     return false;
                 };
-                !self.topology.is_removed(**owner) && !report.lacks(partition, bucket.kind)
+                !self.topology.is_removed(**owner)
+                    && !report.unreadable
+                    && !report.lacks(partition, bucket.kind)
             };
             // A cache that has lost its majority starts again empty.
             owners.contains(&node)

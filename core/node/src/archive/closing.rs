@@ -202,8 +202,9 @@ async fn remove_damage(writer: &HeadWriter, deadline: Deadline) -> Result<bool> 
     if damage.first().is_none() {
         return Ok(true);
     }
-    if !writer.core.shutdown.missed_at_close().is_empty() {
-        // One that has stopped just before may heal it, unless this one has closed by then.
+    let is_unreadable = writer.core.engine.read_failure().is_some();
+    if is_unreadable || !writer.core.shutdown.missed_at_close().is_empty() {
+        // Another member may heal it, unless this one has closed by then.
         let pause = DOUBT_TIME.min(deadline.remaining() / DOUBT_PART);
         writer.core.env.sleep(pause).await;
         return is_intact(writer).await;

@@ -95,6 +95,13 @@ impl Archiver {
 
     /// The archive may have the only copy of a shard that the cluster cannot read.
     async fn check_shards(&self) -> Result<()> {
+        // A pass reads no unchanged key, so it does not meet every bad sector.
+        let (topology, mut reports) = self.core.agreement.survey().await?;
+        reports.retain(|_, report| report.unreadable);
+        let unreadable = reports.into_keys().collect();
+        if !topology.without(&unreadable).lost_shards().is_empty() {
+            return Err(cannot_heal());
+        }
         if self
             .reads_all_shards(HEALING_INTERVALS * self.writer.interval())
             .await

@@ -133,6 +133,11 @@ fn merge_body(shared: &Shared) {
         if let Some(error) = shared.damage.read_failure() {
             shared.fail_ingests(&error);
         }
+        if !matches!(salvaged, Ok(true)) {
+            // No tick comes without a compaction.
+            let _alone = shared.merging.lock();
+            shared.check_directory();
+        }
         let merged = match salvaged {
             Ok(true) => merge(shared, &mut || ticks.run_if_due(shared)),
             // Compaction would fail until the disk reads again, or the loss is accepted. Flushes go on meanwhile.

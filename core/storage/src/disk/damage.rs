@@ -255,10 +255,6 @@ impl Shared {
         if !suspects_all && suspect.is_none() {
             return Ok(());
         }
-        if self.tables.lacks_folder() {
-            // The error below keeps the next tick from coming.
-            self.check_directory();
-        }
         let number = self.tables.view().number;
         let should_check = |id: u64| (suspects_all || suspect == Some(id)) && !self.progress().stop;
         let found = self.tables.find_damage(&should_check)?;

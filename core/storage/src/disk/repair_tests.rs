@@ -222,6 +222,24 @@ fn a_table_that_the_disk_cannot_read_is_reported_and_kept() {
     assert!((0..COUNT).all(|number| engine.get(&key(number)).unwrap() == Some(value(number))));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_deleted_log_is_noticed_while_the_disk_cannot_read_a_table() {
+    let sample = Sample::after(flushed);
+    let table = files(&sample.whole.join("tables/tables")).remove(0);
+    let engine = open(&sample.whole).unwrap();
+    engine.shared.tables.release_files();
+    super::damage_tests::while_unreadable(&table, || {
+        engine.get(&key(0)).unwrap_err();
+        assert!(!engine.shared.salvage().unwrap());
+        fs::remove_dir_all(sample.whole.join(super::directory::LOG)).unwrap();
+        engine.shared.request_merge();
+        while !engine.stats().is_failing {
+            std::thread::yield_now();
+        }
+    });
+}
+
 #[test]
 fn a_start_salvages_suspected_tables_only_if_the_last_one_has_failed_on_them() {
     let sample = Sample::after(flushed);
