@@ -98,7 +98,7 @@ pub(super) enum RingCommand {
     Keys(KeyCommand),
     /// Show the members and the health of the cluster.
     Status(ClientOptions),
-    /// Wait until the cluster is healthy, so that any one node may stop.
+    /// Wait until the cluster is healthy. Any one of three replicas may then stop.
     Wait(ClientOptions),
     /// Back up, restore, repair and recover the cluster, and manage its members.
     #[command(subcommand)]

@@ -40,11 +40,13 @@ const DISK_FULL: &str =
     "the disk is full: reads and deletes work, writes fail. Free some space, or add more";
 const MEMORY_FULL: &str =
     "the memory is full: reads and deletes work, writes fail. Delete keys, or raise memory_bytes";
-const DISK_FAILING: &str = "the disk has failed: this node stores no more data. Check the disk, then restart or replace the node";
+const DISK_FAILING: &str = "the disk has failed: this node stores no more data, and moves can wait until it stops. Check the disk, then restart or replace the node";
+/// The start of the problem of a member whose disk fails to read.
+const DISK_UNREADABLE: &str = "the disk fails to read a table";
 
 /// The end of an error with a long path. Gossip refuses a problem above 512 bytes.
 fn end_of(message: &str) -> &str {
-    const BYTES_MAX: usize = 300;
+    const BYTES_MAX: usize = 250;
     let mut starts = message.len().saturating_sub(BYTES_MAX)..message.len();
     starts
         .find_map(|start| message.get(start..))
@@ -54,6 +56,11 @@ fn end_of(message: &str) -> &str {
 /// Whether a member with this problem refuses writes.
 pub(super) fn refuses_writes(problem: &str) -> bool {
     [DISK_FULL, MEMORY_FULL, DISK_FAILING].contains(&problem)
+}
+
+/// Whether a member with this problem cannot read all of its data.
+pub(super) fn fails_to_read(problem: &str) -> bool {
+    problem.starts_with(DISK_UNREADABLE)
 }
 
 /// A kind of problem.
@@ -275,8 +282,8 @@ impl ProblemMonitor {
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
         } else if let Some(error) = self.engine.read_failure() {
             let text = format!(
-                "the disk fails to read a table: {}. The file is kept, and other members serve its keys, if they \
-                can. Moves that rely on its copies wait. Check the disk. If it stays so, replace the node",
+                "{DISK_UNREADABLE}: {}. The file is kept, and other members serve its keys, if they can. Moves, \
+                removals and recoveries can wait until this node stops. Check the disk. If it stays so, stop and replace the node",
                 end_of(error.message())
             );
             found.insert(ProblemKind::DiskDamaged, text);

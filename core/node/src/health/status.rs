@@ -7,7 +7,9 @@ use std::time::Duration;
 use super::available::partitions_available;
 use super::causes::{absence_notes, moves_note, quorum_note};
 use super::deployment::{handover_note, machine_note, probation_notes, shortage_note};
-use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
+use super::problems::{
+    ProblemKind, ProblemMonitor, fails_to_read, refuses_writes, shared_problems,
+};
 use crate::ephemeral::Arrival;
 use crate::lifecycle::{NodeContext, engines};
 use crate::notice;
@@ -258,10 +260,14 @@ impl Health {
         partitions_available: u32,
     ) -> Vec<String> {
         let waits_for = self.context.life.waits_for();
+        let mut lacking = self.topology.lacking(self.context.serving.get());
+        for node in self.members_with(fails_to_read) {
+            lacking.entry(node).or_default().unreadable = true;
+        }
         absence_notes(
             topology,
             members,
-            &self.topology.lacking(self.context.serving.get()),
+            &lacking,
             partitions_available,
             &self.context.settings,
             waits_for.as_deref(),
@@ -325,16 +331,21 @@ impl Health {
         ))
     }
 
+    /// The members that gossip such a problem.
+    fn members_with(&self, is_meant: fn(&str) -> bool) -> Vec<NodeNumber> {
+        let read = |members: &mut Members| {
+            let states = members.states();
+            let meant = states.filter(|state| state.problems.iter().any(|text| is_meant(text)));
+            meant.map(|state| state.number).collect()
+        };
+        self.topology.with_members(read).unwrap_or_default()
+    }
+
     /// The members whose disks accept no writes.
     fn refusing(&self) -> Vec<NodeNumber> {
         let me = self.topology.number();
-        let read = |members: &mut Members| {
-            let others = members.states().filter(|state| Some(state.number) != me);
-            let refusing =
-                others.filter(|state| state.problems.iter().any(|text| refuses_writes(text)));
-            refusing.map(|state| state.number).collect::<Vec<_>>()
-        };
-        let mut refusing = self.topology.with_members(read).unwrap_or_default();
+        let mut refusing = self.members_with(refuses_writes);
+        refusing.retain(|node| Some(*node) != me);
         if let Some(me) = me
             && self
                 .problems

@@ -232,9 +232,13 @@ fn a_deleted_log_is_noticed_while_the_disk_cannot_read_a_table() {
     super::damage_tests::while_unreadable(&table, || {
         engine.get(&key(0)).unwrap_err();
         assert!(!engine.shared.salvage().unwrap());
-        fs::remove_dir_all(sample.whole.join(super::directory::LOG)).unwrap();
+        put(&engine, COUNT).unwrap();
+        let runs = engine.shared.tables.view().runs;
+        let mut logs = files(&sample.whole.join(super::directory::LOG));
+        fs::remove_file(logs.pop().unwrap()).unwrap();
         engine.shared.request_merge();
-        while !engine.stats().is_failing {
+        // A flush stores the write again.
+        while engine.shared.tables.view().runs == runs {
             std::thread::yield_now();
         }
     });

@@ -42,6 +42,8 @@ pub(crate) struct Plan {
     caches: usize,
     /// Whether one of the remaining owners of the lost shards may lack data.
     has_lacking_owner: bool,
+    /// Whether the disk of a remaining member fails to read. The plan still counts its copies.
+    has_unreadable_member: bool,
     /// The head, if the cluster has an archive.
     head: Option<Arc<Head>>,
     /// How far the archive reaches, if it is complete.
@@ -434,6 +436,7 @@ impl Plan {
             era: None,
             caches: 0,
             has_lacking_owner: false,
+            has_unreadable_member: reports.values().any(|report| report.unreadable),
             head,
             is_damaged: core.archive_status.damage().is_some(),
             absent: BTreeSet::new(),
