@@ -60,7 +60,9 @@ def native(operation: Operation) -> str:
             code = each.code("from_python")
             defaulted = f"{each.name}.map_or(Ok({each.default}), |{each.name}| {code.removesuffix('?')})?"
             operation_code = operation_code.replace(code, defaulted)
-    declared += [f"{name}: Option<&Object<'_>>" for name, _, _ in operation.options.keywords]
+    # A prefix that is None by mistake must not delete all keys.
+    strict = "#[pyo3(from_py_with = options::given)] " * (operation.has_range and operation.writes)
+    declared += [f"{strict}{name}: Option<&Object<'_>>" for name, _, _ in operation.options.keywords]
     declared += ["options: Option<&Named<'_>>"] * bool(operation.options.others)
     return lines(
         wrap(operation.described(), "/// "),

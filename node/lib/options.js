@@ -93,7 +93,9 @@ function tlsFiles(tls) {
 
 /** Throws unless the options are an object. */
 function checkObject(options) {
-  if (typeof options === 'object' && options !== null && !Array.isArray(options)) return options
+  const isObject = typeof options === 'object' && options !== null
+  // A promise or a map has no entries of its own, and would pass for no options at all.
+  if (isObject && typeof options.then !== 'function' && !(Symbol.iterator in options)) return options
   throw invalid(`options must be an object, not ${typeName(options)}`)
 }
 

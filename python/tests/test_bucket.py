@@ -32,6 +32,13 @@ def test_a_bucket_is_like_a_dict(db: ringkeep.Node) -> None:
     assert bool(db)
 
 
+def test_clear_refuses_none_as_a_prefix(db: ringkeep.Node) -> None:
+    db.put("a", "1")
+    with pytest.raises((ringkeep.errors.InvalidArgument, TypeError), match="prefix"):
+        db.clear(prefix=None)  # type: ignore[arg-type]
+    assert db.clear() == 1
+
+
 def test_len_is_refused_with_a_hint(db: ringkeep.Node) -> None:
     with pytest.raises(TypeError, match=r"count\(\)"):
         len(db)

@@ -193,7 +193,11 @@ impl Bucket {
     /// Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted.
     /// Returns their number.
     #[pyo3(signature = (*, prefix=None), text_signature = "($self, *, prefix=b'')")]
-    pub(crate) fn clear(&self, py: Python<'_>, prefix: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
+    pub(crate) fn clear(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = options::given)] prefix: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
         let operation = Operation::Clear {
             options: options::range(&self.caller, [prefix, None, None], None, None)?,
         };

@@ -86,6 +86,12 @@ pub(crate) fn range(
     })
 }
 
+/// Takes an argument as it is, so that `None` does not stand for its default.
+#[expect(clippy::unnecessary_wraps, reason = "`from_py_with` needs a result")]
+pub(crate) fn given<'a, 'py>(argument: &'a Object<'py>) -> PyResult<Option<&'a Object<'py>>> {
+    Ok(Some(argument))
+}
+
 /// Converts an optional time limit.
 pub(crate) fn timeout(given: Option<&Object<'_>>) -> PyResult<Option<Duration>> {
     let Some(given) = given else { return Ok(None) };

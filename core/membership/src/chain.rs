@@ -85,6 +85,8 @@ pub enum TopologyChange {
     Vote(BTreeSet<NodeNumber>),
     /// Moves partitions to their next stage.
     Advance(MoveStep),
+    /// Changes nothing, but ends the vote on the epoch after this one.
+    Conclude(Epoch),
     /// Fixes the owners before the first write. From then on they change only through moves.
     Seal,
     /// Creates a bucket.
@@ -256,6 +258,9 @@ impl TopologyChange {
             Self::UseRedis => topology.next().with_redis().map(Some),
             Self::Vote(up) => Ok(topology.with_seats_taken(&|node| up.contains(&node))),
             Self::Advance(advance) => Ok(topology.next().with_advance(advance)),
+            Self::Conclude(base) => {
+                Ok((*base == topology.epoch).then(|| topology.next().unchanged()))
+            }
             Self::Seal if topology.sealed => Ok(None),
             Self::Seal => Ok(Some(topology.next().with_seal())),
             Self::CreateBucket(settings) => match topology.bucket_named(&settings.name) {
@@ -415,6 +420,19 @@ impl Chain {
     #[must_use]
     pub fn has_voted(&self) -> bool {
         self.acceptor.has_voted()
+    }
+
+    /// The highest ballot in the vote on the epoch after this topology, if that vote has begun.
+    #[must_use]
+    pub fn open_ballot(&self, topology: &Topology) -> Option<Ballot> {
+        let next = Decree {
+            cluster: topology.cluster,
+            epoch: Epoch {
+                number: topology.epoch.number + 1,
+                ..topology.epoch
+            },
+        };
+        (self.decree == Some(next)).then(|| self.acceptor.promised())
     }
 
     /// Resets the acceptor for a new decree. The earlier one is decided, because its successor was requested.

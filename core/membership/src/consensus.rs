@@ -65,6 +65,12 @@ impl Acceptor {
         self.accepted.is_some()
     }
 
+    /// The highest ballot that it has promised.
+    #[must_use]
+    pub fn promised(&self) -> Ballot {
+        self.promised
+    }
+
     /// Handles a prepare: promises to ignore lower ballots, unless a higher one was promised already.
     pub fn prepare(&mut self, ballot: Ballot) -> Promise {
         self.promised = self.promised.max(ballot);

@@ -21,6 +21,9 @@ use ringkeep_wire::control::FetchTopology;
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Connection, Done, Request, Response, WRITE_LATE_MAX};
 
+/// Moves wait this long for a faulty disk. It may only be overloaded.
+const FAULT_TOLERATED: Duration = Duration::from_secs(10);
+
 /// Health of a member, as shown by one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HealthObservation {
@@ -90,6 +93,8 @@ pub struct Peers {
     address_changes: AtomicU64,
     origin: tokio::time::Instant,
     down: RwLock<BTreeSet<NodeNumber>>,
+    /// The members whose disks are faulty, each with the start of that.
+    faulty: RwLock<BTreeMap<NodeNumber, tokio::time::Instant>>,
     observer: Arc<OnceLock<Observer>>,
     /// Connections that members have opened while this node could not reach them.
     inbound: RwLock<BTreeMap<NodeNumber, Weak<Connection>>>,
@@ -125,6 +130,7 @@ impl Peers {
             address_changes: AtomicU64::new(0),
             origin,
             down: RwLock::default(),
+            faulty: RwLock::default(),
             observer: Arc::default(),
             inbound: RwLock::default(),
         }
@@ -236,6 +242,40 @@ impl Peers {
     #[must_use]
     pub fn is_down(&self, node: NodeNumber) -> bool {
         self.down.read().contains(&node)
+    }
+
+    /// Sets which members run on a faulty disk.
+    pub fn set_faulty(&self, nodes: &BTreeSet<NodeNumber>) {
+        let mut faulty = self.faulty.write();
+        faulty.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            faulty.entry(*node).or_insert_with(|| self.env.now());
+        }
+    }
+
+    /// Returns the members whose disks have been faulty for so long that they count as silent, each with the duration.
+    #[must_use]
+    pub fn silenced(&self) -> BTreeMap<NodeNumber, Duration> {
+        let mut silenced = BTreeMap::new();
+        for (node, since) in self.faulty.read().iter() {
+            let time = self.env.now().saturating_duration_since(*since);
+            if time >= FAULT_TOLERATED {
+                silenced.insert(*node, time);
+            }
+        }
+        silenced
+    }
+
+    /// Whether moves go on without a member if they can: it is down, or silenced. Requests still use a silenced one.
+    #[must_use]
+    pub fn is_left_out(&self, node: NodeNumber) -> bool {
+        self.is_down(node) || self.silenced().contains_key(&node)
+    }
+
+    /// Whether a member is likely to do its part in a move.
+    #[must_use]
+    pub fn is_working(&self, node: NodeNumber) -> bool {
+        self.is_healthy(node) && !self.is_left_out(node)
     }
 
     /// Whether a member is likely to answer: it is not down and has not failed recently.

@@ -32,6 +32,12 @@ impl DerefMut for NextEpoch {
 }
 
 impl NextEpoch {
+    /// Returns the next epoch without a change.
+    #[must_use]
+    pub fn unchanged(self) -> Topology {
+        self.0
+    }
+
     /// Returns the next epoch, from which data may exist and owners change only through moves.
     #[must_use]
     pub fn with_seal(self) -> Topology {

@@ -201,7 +201,7 @@ impl Elections {
 
     /// Whether a leader needs no new term: it is one of the current owners, and has no learners to promote.
     pub(crate) fn stays(&self, leading: &Leading, epoch: Epoch) -> bool {
-        leading.term.epoch == epoch && !leading.may_promote(|node| self.deps.peers.is_healthy(node))
+        leading.term.epoch == epoch && !leading.may_promote(|node| self.deps.peers.is_working(node))
     }
 
     /// Sends a ballot to the other owners: a trial that only reads their state, or a request for

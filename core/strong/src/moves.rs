@@ -61,7 +61,7 @@ impl Moves {
     /// Ensures that new owners of a partition can take over. While the owners change, every strong
     /// shard in the partition needs a leader that copies it to the new owners, and then commits with a
     /// majority of both sets. This node checks all shards of the partition if
-    /// it is the first healthy owner in any of the buckets, and reports the result for all of them.
+    /// it is the first working owner in any of the buckets, and reports the result for all of them.
     /// Returns whether all checks succeeded.
     pub(crate) async fn agree_on_moves(&self, topology: &Topology) -> bool {
         let joint = topology
@@ -199,7 +199,7 @@ impl Moves {
         let is_urgent = topology.holders(id.partition).iter().any(departs);
         for node in topology.replica_set(id.partition, bucket).following() {
             let is_skipped =
-                topology.is_removed(node) || is_urgent && self.deps.peers.is_down(node);
+                topology.is_removed(node) || is_urgent && self.deps.peers.is_left_out(node);
             if !present.contains(&node) && !is_skipped {
                 match self
                     .deps

@@ -580,7 +580,7 @@ impl LocalReplicas {
         reached.count() >= majority(owners.len())
     }
 
-    /// Whether this node is the first healthy owner of the partition.
+    /// Whether this node is the first working owner of the partition.
     pub(crate) fn has_turn(
         &self,
         topology: &Topology,
@@ -589,7 +589,7 @@ impl LocalReplicas {
     ) -> bool {
         let mut owners = topology.leaders(partition, bucket).into_iter();
         let me = self.deps.number;
-        owners.find(|node| *node == me || self.deps.peers.is_healthy(*node)) == Some(me)
+        owners.find(|node| *node == me || self.deps.peers.is_working(*node)) == Some(me)
     }
 
     /// Whether this node should win elections.

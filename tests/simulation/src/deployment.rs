@@ -5,6 +5,7 @@ mod archived;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -24,7 +25,7 @@ use crate::cluster::{address, host};
 use crate::damage::Damage;
 use crate::journal::Journal;
 use crate::next_release::{NEW, NextEngine, OLD, capabilities};
-use crate::observed::Observed;
+use crate::observed::{DiskFaults, Observed};
 
 /// The only seed of all replicas.
 pub const NAME: &str = "app.internal:7400";
@@ -35,11 +36,22 @@ pub const GRACE: Duration = Duration::from_secs(25);
 /// How long anything may take that must end by itself.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
+/// A fault of a disk with which its node keeps running.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskFault {
+    /// It refuses all writes.
+    Failed,
+    /// No fsync ends.
+    Hanging,
+    /// It cannot read a table.
+    Unreadable,
+}
+
 #[derive(Debug)]
 struct Replica {
     disk: MemoryDisk,
     damage: Damage,
-
+    faults: Arc<DiskFaults>,
     /// Its way to the bucket.
     objects: Arc<MemoryObjects>,
     pause_switch: PauseSwitch,
@@ -225,6 +237,7 @@ impl Deployment {
         replicas.push(Replica {
             disk: MemoryDisk::default(),
             damage: Damage::default(),
+            faults: Arc::default(),
             objects: self.objects.handle(),
             pause_switch: PauseSwitch::default(),
             clock: Arc::clone(&self.clock),
@@ -323,7 +336,8 @@ impl Deployment {
         let engine =
             MemoryEngine::open(&disk, settings.durability).expect("no process has the disk");
         let damage = self.with(replica, |one| one.damage.clone());
-        let observed = Observed::new(Arc::new(engine), damage, Arc::default(), None);
+        let faults = self.with(replica, |one| Arc::clone(&one.faults));
+        let observed = Observed::new(Arc::new(engine), damage, faults, None);
         let mut engine: Arc<dyn Engine> = Arc::new(observed);
         if is_upgraded {
             engine = NextEngine::wrap(engine)?;
@@ -372,6 +386,15 @@ impl Deployment {
     /// Damages all that a replica has of a partition. Its node notices that at once.
     pub fn ruin(&self, replica: u32, partition: PartitionId) {
         self.with(replica, |one| one.damage.ruin(partition));
+    }
+
+    /// Begins or ends a fault of a replica's disk.
+    pub fn set_disk_fault(&self, replica: u32, fault: DiskFault, is_on: bool) {
+        self.with(replica, |one| match fault {
+            DiskFault::Failed => one.disk.set_failing(is_on),
+            DiskFault::Hanging => one.faults.hangs.store(is_on, Ordering::Relaxed),
+            DiskFault::Unreadable => one.faults.is_unreadable.store(is_on, Ordering::Relaxed),
+        });
     }
 
     /// Closes these replicas at the same time, and takes them out of the name.

@@ -52,6 +52,8 @@ pub struct DiskFaults {
     pub sync_ms_per_mb: AtomicU64,
     /// Whether no fsync ends.
     pub hangs: AtomicBool,
+    /// Whether the disk cannot read a table. Scans of data then fail.
+    pub is_unreadable: AtomicBool,
     /// How many times the disk will refuse to store the end of a copy's recovery.
     pub refused_recoveries: AtomicU64,
 }
@@ -64,6 +66,13 @@ impl DiskFaults {
             true => Duration::MAX,
             false => Duration::from_millis(self.sync_ms.load(Ordering::Relaxed)) + writing,
         }
+    }
+
+    fn check_readable(&self) -> Result<()> {
+        if self.is_unreadable.load(Ordering::Relaxed) {
+            return Err(Error::new(ErrorKind::Io, "a bad sector"));
+        }
+        Ok(())
     }
 
     /// Whether to refuse this batch.
@@ -246,11 +255,18 @@ impl Engine for Observed {
         self.hangs.load(Ordering::Relaxed) && self.faults.sync_takes(0) >= HANG_TIMEOUT
     }
 
+    fn read_failure(&self) -> Option<Error> {
+        self.faults.check_readable().err()
+    }
+
     fn durability(&self) -> Durability {
         self.inner.durability()
     }
 
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage> {
+        if from.first() == Some(&DATA) {
+            self.faults.check_readable()?;
+        }
         let page = self.inner.scan(from, to, items_max, bytes_max)?;
         self.damage.check_page(from, to, &page)?;
         Ok(page)

@@ -262,7 +262,7 @@ impl Drain {
         let departs = topology
             .departing
             .contains_key(&self.context.replica.number());
-        let is_given_up = |node| departs && self.context.peers.is_down(node);
+        let is_given_up = |node| departs && self.context.peers.is_left_out(node);
         for bucket in self
             .context
             .replica

@@ -417,7 +417,7 @@ impl Rebalance {
         let buckets = topology.buckets.values();
         let buckets =
             buckets.filter(|bucket| leftovers.is_empty() || leftovers.contains(&bucket.id));
-        let is_down = |node| self.context.peers.is_down(node);
+        let is_down = |node| self.context.peers.is_left_out(node);
         let mut owners = BTreeSet::new();
         for bucket in buckets {
             owners.extend(

@@ -16,7 +16,7 @@ use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result};
 use ringkeep_life::{Event, Life, Phase};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::moves::Reports;
-use ringkeep_ring::{COPIES_MIN, MovePlanner, Topology, majority};
+use ringkeep_ring::{COPIES_MIN, Member, MovePlanner, Topology, majority};
 use ringkeep_storage::Engine;
 
 /// The speed of a handover that is assumed unless this node has measured a slower copy, in bytes per second.
@@ -215,13 +215,18 @@ impl Arrival {
 
     fn check_copies(&self, me: NodeNumber, topology: &Topology, reports: &Reports) -> Result<()> {
         let missed = self.topology.missed();
-        for member in topology.membership().full_members() {
-            if missed.contains_key(&member.number) || !reports.contains_key(&member.number) {
-                return Err(unready(format!(
-                    "{} (n{}) does not answer, and has not been replaced yet: see \"ringkeep status\"",
-                    member.id, member.number
-                )));
-            }
+        let faulty = self.topology.faulty_disks();
+        for Member { id, number, .. } in topology.membership().full_members() {
+            let obstacle = if faulty.contains(number) {
+                "has a faulty disk"
+            } else if missed.contains_key(number) || !reports.contains_key(number) {
+                "does not answer"
+            } else {
+                continue;
+            };
+            return Err(unready(format!(
+                "{id} (n{number}) {obstacle}, and has not been replaced yet: see \"ringkeep status\""
+            )));
         }
         let pending = MovePlanner::new(topology, reports).pending(me) as u64;
         if pending > 0 {

@@ -1,6 +1,6 @@
 //! Lets ephemeral members go without an operator. Nothing here uses force.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +78,9 @@ impl Departures {
         let deadline = self
             .env
             .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-        self.agreement.reach(nodes, topology.epoch, deadline).await
+        self.agreement
+            .reach_working(nodes, topology.epoch, deadline)
+            .await
     }
 
     /// Hands over this node's data and leaves. Calls `look` with each topology on the way. Returns false if no
@@ -135,7 +137,11 @@ impl Departures {
     }
 
     pub(crate) fn log_overdue(&self, time: Duration) {
-        if self.topology.missed().is_empty() {
+        if let Some(NodeNumber(faulty)) = self.topology.faulty_disks().first() {
+            self.log_failure(&format!(
+                "the disk of n{faulty} is faulty. Check it with \"ringkeep status\""
+            ));
+        } else if self.topology.missed().is_empty() {
             self.log_failure(&format!(
                 "{time:.1?} were not enough. Raise timeouts.close_ms and the grace period of the platform"
             ));
@@ -218,7 +224,7 @@ impl Departures {
                 None => {
                     self.topology.standing.begin_leave();
                     let has_choice = topology.members.values().any(|member| member.is_learner)
-                        || !self.topology.missed().is_empty();
+                        || !self.silent().is_empty();
                     // Without a place, this node would leave one copy fewer behind.
                     if has_choice
                         && !topology.learners().contains(me)
@@ -290,13 +296,17 @@ impl Departures {
                 .is_some_and(|member| member.ephemeral);
             is_ephemeral && time >= SILENCE_MAX && !topology.is_removed(node)
         };
-        if !self.is_reuniting(&topology)
-            && is_voter
-            && self.topology.missed().into_iter().any(is_silent)
-        {
+        if !self.is_reuniting(&topology) && is_voter && self.silent().into_iter().any(is_silent) {
             // If this fails, the next round checks again.
             let _removed = self.turn_over(|planner| planner.after_silence()).await;
         }
+    }
+
+    /// The members that do not answer, or count as such, each with the duration.
+    fn silent(&self) -> BTreeMap<NodeNumber, Duration> {
+        let mut silent = self.peers.silenced();
+        silent.extend(self.topology.missed());
+        silent
     }
 
     /// Whether a member has just returned after a long absence. That allows the removal of others, which may be next.
@@ -305,14 +315,14 @@ impl Departures {
         let is_back = |node: &NodeNumber| {
             topology.members.contains_key(node)
                 && !topology.is_removed(*node)
-                && !self.peers.is_down(*node)
+                && !self.peers.is_left_out(*node)
         };
         if absences.long.iter().any(is_back) {
             absences.reunion = Some(self.env.deadline(REUNION));
         }
-        let missed = self.topology.missed().into_iter();
+        let missed = self.silent().into_iter();
         absences.long = missed
-            .filter(|(node, time)| *time > REUNION && self.peers.is_down(*node))
+            .filter(|(node, time)| *time > REUNION && self.peers.is_left_out(*node))
             .map(|(node, _)| node)
             .collect();
         absences.reunion.is_some_and(|end| !end.passed())
@@ -356,6 +366,7 @@ impl Departures {
         &self,
         decide: impl Fn(TurnoverPlanner<'_>) -> Option<Turnover>,
     ) -> Result<()> {
+        let silenced = self.peers.silenced();
         let (topology, reports) = self.ask_all().await?;
         let Some(turnover) = decide(TurnoverPlanner::new(&topology, &reports, &self.settings))
         else {
@@ -383,15 +394,16 @@ impl Departures {
             .removed
             .and_then(|node| topology.members.get(&node))
         {
-            let consequence = if member.is_learner {
-                "It was a learner, and owned nothing. Look for a crash in its log"
+            let removal = if silenced.contains_key(&member.number) {
+                "was removed, because its disk is faulty. The others have its data. Check that disk"
+            } else if member.is_learner {
+                "has vanished without a handover, and was removed. It was a learner, and owned nothing. Look for a \
+                crash in its log"
             } else {
-                "The others have its data. Stop replicas with SIGTERM, and give them timeouts.close_ms"
+                "has vanished without a handover, and was removed. The others have its data. Stop replicas with \
+                SIGTERM, and give them timeouts.close_ms"
             };
-            notice::warn(&format!(
-                "{} (n{}) has vanished without a handover, and was removed. {consequence}",
-                member.id, member.number
-            ));
+            notice::warn(&format!("{} (n{}) {removal}", member.id, member.number));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The notes of a status about members that do not answer: the cause, and the command that ends it.
+//! The notes of a status about members that do not answer, or whose disks are faulty: the cause, and the command that ends it.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,58 @@ use ringkeep_base::settings::Settings;
 use ringkeep_ring::MovePlanner;
 use ringkeep_ring::moves::Reports;
 use ringkeep_ring::turnover::members_min;
-use ringkeep_ring::{Topology, majority};
+use ringkeep_ring::{Member, Topology, majority};
 use ringkeep_store::MemberInfo;
 
 /// Maximum number of members with a note of their own.
 const MEMBERS_NAMED: usize = 16;
+
+/// What gossip tells of the copies of the members that answer.
+fn reports_of_running(topology: &Topology, members: &[MemberInfo], lacking: &Reports) -> Reports {
+    members
+        .iter()
+        .filter(|member| matches!(&*member.state, "up" | "leaving"))
+        .map(|member| NodeNumber(member.number))
+        .filter(|node| !topology.is_removed(*node))
+        .map(|node| (node, lacking.get(&node).cloned().unwrap_or_default()))
+        .collect_map()
+}
+
+/// Says what becomes of each member with a faulty disk.
+pub(super) fn disk_notes(
+    topology: &Topology,
+    members: &[MemberInfo],
+    lacking: &Reports,
+) -> Vec<String> {
+    let up = reports_of_running(topology, members, lacking);
+    let is_faulty = |member: &&Member| {
+        up.get(&member.number)
+            .is_some_and(|report| report.unreadable)
+    };
+    let by_majority = true;
+    let note = |member: &Member| {
+        let Member { id, number, .. } = member;
+        let lost = MovePlanner::new(topology, &up).lost_without(*number, by_majority);
+        let remedy = if topology.members.len() == 1 {
+            "it has the only copy. Keep its directory, and mend the disk".to_owned()
+        } else if !lost.is_empty() {
+            "it may have the only copy of some writes, so moves, removals and recoveries wait for it. Mend the \
+            disk, or start missing members again. Only to go on without those writes, stop it, and keep its directory"
+                .to_owned()
+        } else if member.ephemeral {
+            "the others have its data. If that lasts, it is replaced like a member that does not answer. Start a \
+            replica in its place"
+                .to_owned()
+        } else {
+            format!(
+                "the others have its data. If that lasts, stop it, and run \"ringkeep cluster remove {id}\""
+            )
+        };
+        format!("{id} (n{number}) has a faulty disk: {remedy}")
+    };
+    let faulty = topology.members.values().filter(is_faulty);
+    faulty.take(MEMBERS_NAMED).map(note).collect()
+}
 
 /// Describes the absent members, after what their absence prevents. `waits_for` is the wait of this node.
 pub(super) fn absence_notes(
@@ -24,19 +71,14 @@ pub(super) fn absence_notes(
     waits_for: Option<&str>,
 ) -> Vec<String> {
     let number = |member: &MemberInfo| NodeNumber(member.number);
-    let members = members
-        .iter()
-        .filter(|member| !topology.is_removed(number(member)));
-    let (up, absent): (Vec<_>, Vec<_>) =
-        members.partition(|member| matches!(&*member.state, "up" | "leaving"));
+    let up = reports_of_running(topology, members, lacking);
+    let is_absent = |member: &&MemberInfo| {
+        !up.contains_key(&number(member)) && !topology.is_removed(number(member))
+    };
+    let absent: Vec<_> = members.iter().filter(is_absent).collect();
     if absent.is_empty() {
         return Vec::new();
     }
-    let up: Reports = up
-        .into_iter()
-        .map(number)
-        .map(|node| (node, lacking.get(&node).cloned().unwrap_or_default()))
-        .collect_map();
     let is_ephemeral = |member: &&MemberInfo| {
         topology
             .members
@@ -58,8 +100,12 @@ pub(super) fn absence_notes(
             "run \"ringkeep cluster recover\", then \"ringkeep cluster remove --force ID\" for each"
         }
     };
+    let has_faulty_disk = up.values().any(|report| report.unreadable);
     let recovers_alone = settings.archive.is_some() && absent.iter().all(is_ephemeral);
     let remedy = match waits_for {
+        _ if has_faulty_disk => format!(
+            "start the missing members again, or mend the faulty disk. Without either, stop its member. Then {command}"
+        ),
         Some(wait) if recovers_alone => format!("this node waits for {wait}"),
         None if recovers_alone => {
             "the cluster goes on by itself once the missing members return or are replaced"

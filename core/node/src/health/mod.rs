@@ -16,5 +16,7 @@ pub(crate) use latency::{Latencies, Served, lacks_room};
 pub use latency::{Operation, OperationLatency};
 pub use metrics::PeerLoad;
 pub(crate) use metrics::metrics_now;
-pub(crate) use problems::{ProblemKind, ProblemMonitor, shared_problems};
+pub(crate) use problems::{
+    ProblemKind, ProblemMonitor, has_disk_failed, is_disk_fault, shared_problems,
+};
 pub(crate) use status::Health;

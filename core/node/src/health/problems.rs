@@ -40,7 +40,9 @@ const DISK_FULL: &str =
     "the disk is full: reads and deletes work, writes fail. Free some space, or add more";
 const MEMORY_FULL: &str =
     "the memory is full: reads and deletes work, writes fail. Delete keys, or raise memory_bytes";
-const DISK_FAILING: &str = "the disk has failed: this node stores no more data, and moves can wait until it stops. Check the disk, then restart or replace the node";
+const DISK_FAILING: &str =
+    "the disk has failed: this node stores no more data. Check the disk, then restart the node";
+const DISK_HANGING: &str = "the disk does not answer: other nodes take over the writes of this one, if there are any. Check the disk";
 /// The start of the problem of a member whose disk fails to read.
 const DISK_UNREADABLE: &str = "the disk fails to read a table";
 
@@ -58,9 +60,14 @@ pub(super) fn refuses_writes(problem: &str) -> bool {
     [DISK_FULL, MEMORY_FULL, DISK_FAILING].contains(&problem)
 }
 
-/// Whether a member with this problem cannot read all of its data.
-pub(super) fn fails_to_read(problem: &str) -> bool {
-    problem.starts_with(DISK_UNREADABLE)
+/// Whether a member with this problem cannot even store a topology.
+pub(crate) fn has_disk_failed(problem: &str) -> bool {
+    problem == DISK_FAILING
+}
+
+/// Whether the disk of a member with this problem has failed, hangs, or cannot read a table.
+pub(crate) fn is_disk_fault(problem: &str) -> bool {
+    [DISK_FAILING, DISK_HANGING].contains(&problem) || problem.starts_with(DISK_UNREADABLE)
 }
 
 /// A kind of problem.
@@ -237,9 +244,7 @@ impl ProblemMonitor {
         if stats.is_failing {
             found.insert(ProblemKind::DiskFailing, DISK_FAILING.to_owned());
         } else if self.engine.is_hanging() {
-            let text = "the disk does not answer: other nodes take over the writes of this one, if there are \
-                any. Check the disk. If it stays so, replace the node";
-            found.insert(ProblemKind::DiskHanging, text.to_owned());
+            found.insert(ProblemKind::DiskHanging, DISK_HANGING.to_owned());
         }
         if let Some(text) = self.clock.problem() {
             found.insert(ProblemKind::ClockWrong, text);
@@ -275,18 +280,23 @@ impl ProblemMonitor {
         if let Some(text) = self.certificate_problem() {
             found.insert(ProblemKind::CertificateExpires, text);
         }
-        if has_lost_data(self.engine.as_ref()) {
+        let has_lost = has_lost_data(self.engine.as_ref());
+        if let Some(error) = self.engine.read_failure() {
+            let loss = if has_lost {
+                ". Earlier damage may have lost keys, which the log names"
+            } else {
+                ""
+            };
+            let text = format!(
+                "{DISK_UNREADABLE}: {}. The file is kept, and other members serve its keys, if they can. Check the disk{loss}",
+                end_of(error.message())
+            );
+            found.insert(ProblemKind::DiskDamaged, text);
+        } else if has_lost {
             let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
                 Check the disk. Load the archive or a backup with \"ringkeep cluster restore --bucket NAME --into NEW\". If that \
                 fails or lacks them, add --at with a time before the damage. Copy the keys back, then run \"ringkeep cluster repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
-        } else if let Some(error) = self.engine.read_failure() {
-            let text = format!(
-                "{DISK_UNREADABLE}: {}. The file is kept, and other members serve its keys, if they can. Moves, \
-                removals and recoveries can wait until this node stops. Check the disk. If it stays so, stop and replace the node",
-                end_of(error.message())
-            );
-            found.insert(ProblemKind::DiskDamaged, text);
         } else if stats.suspects_damage || !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
                 log names the keys. Check the disk";

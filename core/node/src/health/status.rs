@@ -5,11 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::available::partitions_available;
-use super::causes::{absence_notes, moves_note, quorum_note};
+use super::causes::{absence_notes, disk_notes, moves_note, quorum_note};
 use super::deployment::{handover_note, machine_note, probation_notes, shortage_note};
-use super::problems::{
-    ProblemKind, ProblemMonitor, fails_to_read, refuses_writes, shared_problems,
-};
+use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
 use crate::ephemeral::Arrival;
 use crate::lifecycle::{NodeContext, engines};
 use crate::notice;
@@ -21,6 +19,7 @@ use ringkeep_life::Phase;
 use ringkeep_membership::state::LifeReport;
 use ringkeep_membership::{MemberState, Members};
 use ringkeep_peers::TopologySource;
+use ringkeep_ring::moves::Reports;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};
 use ringkeep_store::{MemberInfo, Readiness, Status};
 
@@ -116,8 +115,9 @@ impl Health {
                 .is_none_or(|report| !report.recovering.contains(&partition))
         };
         let refusing = self.refusing();
-        let partitions_available =
-            partitions_available(&topology, me, &reachable, &is_sure, &refusing);
+        let count_available =
+            |up: &[NodeNumber]| partitions_available(&topology, me, up, &is_sure, &refusing);
+        let partitions_available = count_available(&reachable);
 
         let available = partitions_available == topology.partitions;
         let all_up = members
@@ -134,7 +134,14 @@ impl Health {
             notes.extend(self.skipped_note(&topology, me));
         }
         let moving = topology.move_plan().moving();
-        let health = match (all_up && notes.is_empty() && moving == 0, available) {
+        // Requests may still succeed with a faulty disk in their quorum, but not all of them.
+        let faulty = self.topology.faulty_disks();
+        let mut working = reachable.clone();
+        working.retain(|node| !faulty.contains(node));
+        let needs_faulty_disk =
+            !faulty.is_empty() && count_available(&working) < topology.partitions;
+        let is_served = available && !needs_faulty_disk;
+        let health = match (all_up && notes.is_empty() && moving == 0, is_served) {
             (true, true) => "healthy",
             (_, true) => "degraded",
             (_, false) => "unavailable",
@@ -147,6 +154,10 @@ impl Health {
             notes.push(quorum_note(&topology, partitions_available));
         }
         notes.splice(..0, absences);
+        notes.extend(disk_notes(&topology, &members, &self.lacking()));
+        if let Err(error) = self.topology.check_follows() {
+            notes.insert(0, error.message().to_owned());
+        }
         if moving > 0 && topology.departing.is_empty() && topology.relocating.is_empty() {
             notes.push(moves_note(&topology, &members));
         }
@@ -260,18 +271,23 @@ impl Health {
         partitions_available: u32,
     ) -> Vec<String> {
         let waits_for = self.context.life.waits_for();
-        let mut lacking = self.topology.lacking(self.context.serving.get());
-        for node in self.members_with(fails_to_read) {
-            lacking.entry(node).or_default().unreadable = true;
-        }
         absence_notes(
             topology,
             members,
-            &lacking,
+            &self.lacking(),
             partitions_available,
             &self.context.settings,
             waits_for.as_deref(),
         )
+    }
+
+    /// The members on whose copies no removal relies. Any faulty disk counts as unreadable.
+    fn lacking(&self) -> Reports {
+        let mut lacking = self.topology.lacking(self.context.serving.get());
+        for node in self.topology.faulty_disks() {
+            lacking.entry(node).or_default().unreadable = true;
+        }
+        lacking
     }
 
     fn set_aside_notes(&self, topology: &Topology) -> Vec<String> {
@@ -331,21 +347,10 @@ impl Health {
         ))
     }
 
-    /// The members that gossip such a problem.
-    fn members_with(&self, is_meant: fn(&str) -> bool) -> Vec<NodeNumber> {
-        let read = |members: &mut Members| {
-            let states = members.states();
-            let meant = states.filter(|state| state.problems.iter().any(|text| is_meant(text)));
-            meant.map(|state| state.number).collect()
-        };
-        self.topology.with_members(read).unwrap_or_default()
-    }
-
     /// The members whose disks accept no writes.
     fn refusing(&self) -> Vec<NodeNumber> {
         let me = self.topology.number();
-        let mut refusing = self.members_with(refuses_writes);
-        refusing.retain(|node| Some(*node) != me);
+        let mut refusing = Vec::from_iter(self.topology.members_with(refuses_writes));
         if let Some(me) = me
             && self
                 .problems

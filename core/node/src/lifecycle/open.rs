@@ -520,6 +520,10 @@ impl NodeCore {
         self.joining.check_seeds().await?;
         life::begin(self).await?;
         self.activate().await?;
+        // The only voter does so before it serves.
+        Box::pin(self.agreement.conclude_vote()).await;
+        self.env
+            .spawn(Arc::clone(&self.agreement).conclude_abandoned_votes());
         archive::start_archiving(self);
         self.env.spawn(Arc::clone(self).watch_health());
         if self.settings.listen.is_some() {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::NodeTopology;
 use super::founding::first_topology;
 use super::paxos::{Attempt, Paxos, Voter};
+use crate::health::has_disk_failed;
 use crate::lifecycle::{NodeContext, Serving};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -40,7 +41,7 @@ pub(crate) struct Agreement {
     env: Env,
     settings: Arc<Settings>,
     engine: Arc<dyn Engine>,
-    peers: Arc<Peers>,
+    pub(super) peers: Arc<Peers>,
     topology: Arc<NodeTopology>,
     serving: Arc<OnceLock<Serving>>,
     paxos: Arc<Paxos>,
@@ -95,6 +96,20 @@ impl Agreement {
         Ok(())
     }
 
+    /// Refuses the leave of a member that could not store a single step of it.
+    fn check_leaver(&self, topology: &Topology, id: &str) -> Result<()> {
+        let mut failed = self.topology.members_with(has_disk_failed);
+        if self.engine.stats().is_failing {
+            failed.extend(self.topology.number());
+        }
+        match topology.member_with_id(id) {
+            Some(member) if failed.contains(&member.number) => Err(Error::invalid(format!(
+                "the disk of {id} has failed, so it cannot hand over its data: see \"ringkeep status\""
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Applies a change to the topology, by agreement of the voters.
     ///
     /// # Errors
@@ -134,6 +149,10 @@ impl Agreement {
             }
             if let TopologyChange::Replace(_, lost) = change {
                 let checked = self.check_replaceable(&topology, lost, deadline).await;
+                checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
+            }
+            if let TopologyChange::Leave(id) = change {
+                let checked = self.check_leaver(&topology, id);
                 checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
             }
             // A member that moves to another data centre hands over its data like one that leaves.
@@ -204,6 +223,43 @@ impl Agreement {
                 )
                 .maybe_applied_if(true));
             }
+        }
+    }
+
+    /// Ends each vote that its proposer has abandoned, until the node closes. Otherwise any later change would carry out
+    /// the old one, such as the drop of a bucket that has been in use again for days. A value is only accepted after a
+    /// majority has promised, so each majority has a voter that knows of the vote.
+    pub(crate) async fn conclude_abandoned_votes(self: Arc<Self>) {
+        let step = Duration::from_millis(self.settings.timeouts.peer_ms);
+        loop {
+            let Some(vote) = self.paxos.open_vote().await else {
+                self.paxos.answered.notified().await;
+                continue;
+            };
+            // At different times, so that the voters do not compete.
+            let jitter = Duration::from_millis(self.env.random_below(1_000));
+            self.env.sleep(step + jitter).await;
+            if self.paxos.open_vote().await == Some(vote) {
+                self.conclude_vote().await;
+            }
+        }
+    }
+
+    /// Ends the open vote, if there is one and most voters are known to be up. After a failure, it stays open.
+    pub(crate) async fn conclude_vote(&self) {
+        let (Some(topology), Some((epoch, _))) =
+            (self.topology.current(), self.paxos.open_vote().await)
+        else {
+            return;
+        };
+        let is_up = |voter: &&NodeNumber| self.topology.member_state(**voter) == MemberState::Up;
+        if topology.voters.iter().filter(is_up).count() >= majority(topology.voters.len()) {
+            let deadline = self
+                .env
+                .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+            let _concluded = self
+                .propose(&TopologyChange::Conclude(epoch), deadline)
+                .await;
         }
     }
 

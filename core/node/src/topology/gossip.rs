@@ -193,6 +193,7 @@ impl Gossip {
             members.peers(now, |bound| self.env.random_below(bound))
         });
         self.act_on_judgement();
+        self.topology.note_faulty_disks(&topology);
         for node in peers.iter().flatten() {
             self.gossip_with(*node);
         }

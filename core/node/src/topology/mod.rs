@@ -12,6 +12,7 @@
 
 mod agreement;
 mod current;
+mod faulty_disks;
 mod founding;
 mod gossip;
 mod handshakes;

@@ -123,7 +123,7 @@ impl Moves {
             {
                 self.fill_seats(&topology).await;
             }
-            // Each voter waits one `STALL_TIMEOUT` for every healthy voter before it, so the first does not wait.
+            // Each voter waits one `STALL_TIMEOUT` for every working voter before it, so the first does not wait.
             let stalled_for = self.env.now().saturating_duration_since(seen_at);
             if !topology.move_plan().is_moving()
                 || turn.is_none_or(|turn| stalled_for < STALL_TIMEOUT * turn)
@@ -255,13 +255,13 @@ impl Moves {
         }
     }
 
-    /// The number of healthy voters before this one; 0 drives the moves. `None` if this node is no voter.
+    /// The number of working voters before this one; 0 drives the moves. `None` if this node is no voter.
     fn turn(&self, topology: &Topology) -> Option<u32> {
         let me = self.topology.number()?;
         let before = topology.voters.iter().take_while(|voter| **voter != me);
         let healthy = before
             .clone()
-            .filter(|voter| self.peers.is_healthy(**voter))
+            .filter(|voter| self.peers.is_working(**voter))
             .count();
         (before.count() < topology.voters.len()).then(|| u32::try_from(healthy).unwrap_or(u32::MAX))
     }
@@ -278,7 +278,7 @@ impl Moves {
             .filter(is_asked)
             .collect();
         self.agreement
-            .reach(
+            .reach_working(
                 asked.into_iter(),
                 topology.epoch,
                 self.env.deadline(REPORT_TIMEOUT),

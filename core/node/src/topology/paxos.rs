@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::NodeTopology;
 use super::founding::member;
@@ -118,6 +118,8 @@ pub(crate) struct Paxos {
     /// The hash of these addresses as this node sees them. 0 while they cannot found a cluster.
     addresses: AtomicU64,
     acceptor: tokio::sync::Mutex<AcceptorState>,
+    /// Notified after each promise or vote.
+    pub(super) answered: Notify,
 }
 
 impl Paxos {
@@ -144,6 +146,7 @@ impl Paxos {
             is_under_name: founders.is_none(),
             addresses: AtomicU64::new(0),
             acceptor: tokio::sync::Mutex::new(acceptor),
+            answered: Notify::new(),
         })
     }
 
@@ -172,6 +175,16 @@ impl Paxos {
     /// Whether this node has voted for a topology.
     pub(super) async fn has_voted(&self) -> bool {
         self.acceptor.lock().await.chain.has_voted()
+    }
+
+    /// The current epoch and the highest ballot, if this node takes part in a vote on the next one.
+    pub(super) async fn open_vote(&self) -> Option<(Epoch, Ballot)> {
+        let acceptor = self.acceptor.lock().await;
+        if self.topology.is_outdated() {
+            return None;
+        }
+        let topology = self.topology.current()?;
+        Some((topology.epoch, acceptor.chain.open_ballot(&topology)?))
     }
 
     /// Proposes a value to the voters of a decree. `value` gets the founders that answered.
@@ -450,6 +463,7 @@ impl Paxos {
         };
         self.persist(ACCEPTOR, chain.acceptor_entry()).await?;
         acceptor.chain = chain;
+        self.answered.notify_one();
         Ok(reply)
     }
 

@@ -260,3 +260,40 @@ fn a_dropped_bucket_stays_dropped_when_a_member_returns() {
         },
     );
 }
+
+/// The voters may have accepted it. No later change must carry it out.
+#[test]
+fn the_drop_of_a_killed_member_happens_within_seconds_or_never() {
+    for (machines, kill_ms) in [1, 3]
+        .into_iter()
+        .flat_map(|machines| (5..90).step_by(10).map(move |ms| (machines, ms)))
+    {
+        let durability = ringkeep_base::settings::Durability::Interval;
+        World::run(Plan::new(1, machines, durability), async |world| {
+            let World { cluster, env, .. } = &world;
+            world.start().await.unwrap();
+            let create = async |name| {
+                let bucket = BucketSettings::named(name, Replicas::Count(1));
+                store(&world, 0).create_bucket(bucket).await.unwrap();
+            };
+            create("carts").await;
+            cluster.slow_syncs(20);
+            let proposer = store(&world, 0);
+            let until_kill = env.deadline(Duration::from_millis(kill_ms));
+            let dropping = async { proposer.drop_bucket("carts").await };
+            let _dropped = until_kill.limit(dropping).await;
+            cluster.apply(&Fault::Kill { node: 0 });
+            cluster.start(0).await.unwrap();
+            if machines > 1 {
+                env.sleep(SECOND * 8).await;
+            }
+            let has_stayed = has(&world, 0, "carts");
+            create("other").await;
+            assert_eq!(
+                has(&world, 0, "carts"),
+                has_stayed,
+                "{machines}, {kill_ms} ms"
+            );
+        });
+    }
+}

@@ -17,6 +17,7 @@ mod clocks;
 mod clones;
 mod deployments;
 mod eras;
+mod faulty_disks;
 mod feeds;
 mod joining;
 mod large;

@@ -52,7 +52,7 @@ impl fmt::Display for Plan {
         }
         if self.has_unreadable_member {
             f.write_str(". This plan relies on a member whose disk fails to read, and may lose what only that disk has: \
-                stop that member first, and keep the directories of the dead")?;
+                mend that disk first if you can, and keep the directories of the dead")?;
         } else if buckets.is_empty() && self.era.is_none() {
             f.write_str(". No write is lost that a majority of its owners had")?;
         }

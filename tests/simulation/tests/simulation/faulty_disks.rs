@@ -1,0 +1,218 @@
+//! A member keeps running on a disk that has failed, hangs, or cannot read a table.
+
+use std::time::Duration;
+
+use ringkeep::{AdminOperation, BucketSettings, ErrorKind, Replicas};
+use ringkeep_base::settings::Durability;
+use ringkeep_simulation::World;
+use ringkeep_simulation::cluster::Plan;
+use ringkeep_simulation::deployment::{Deployment, DiskFault};
+use ringkeep_simulation::notices;
+
+use crate::archive::keep_disks;
+use crate::deployments::with_replicas;
+use crate::seeds::{on_all_threads, seeds};
+
+const SECOND: Duration = Duration::from_secs(1);
+const FAULTS: [DiskFault; 3] = [DiskFault::Failed, DiskFault::Hanging, DiskFault::Unreadable];
+
+fn is_member(app: &Deployment, replica: u32, id: &str) -> bool {
+    let topology = app.node(replica).topology().unwrap();
+    topology.member_with_id(id).is_some()
+}
+
+async fn assert_status(app: &Deployment, replica: u32, health: &str, text: &str) {
+    let status = app.node(replica).status().await.unwrap();
+    let notes = status.notes.join("\n");
+    assert_eq!(status.health, health, "{status:?}");
+    assert!(notes.contains(text), "{status:?}");
+    assert!(!notes.contains("goes on by itself"), "{status:?}");
+}
+
+#[test]
+fn a_rollout_replaces_a_member_with_a_faulty_disk() {
+    on_all_threads(seeds(3, 18), |seed| {
+        let fault = FAULTS[usize::try_from(seed % 3).unwrap()];
+        let faulty = u32::try_from(seed / 3 % 3).unwrap();
+        Deployment::run(
+            seed,
+            |_| {},
+            async |app| {
+                app.grow_by(3).await;
+                app.create_bucket().await;
+                app.env.sleep(SECOND * 5).await;
+                app.set_disk_fault(faulty, fault, true);
+                let delay = Duration::from_millis(app.env.random_below(3_000).pow(2) / 600);
+                app.env.sleep(delay).await;
+                for old in 0..3 {
+                    app.ready(app.add().await).await;
+                    app.stop(&[old]).await;
+                }
+                app.all_ready().await;
+                app.check(3).await;
+            },
+        );
+    });
+}
+
+#[test]
+fn a_member_hands_over_beside_a_faulty_disk() {
+    for fault in FAULTS {
+        with_replicas(
+            3,
+            |_| {},
+            async |app| {
+                app.set_disk_fault(0, fault, true);
+                app.env.sleep(SECOND * 20).await;
+                assert_status(app, 1, "degraded", "the others have its data").await;
+                let id = app.node(1).id();
+                app.stop(&[1]).await;
+                assert!(!is_member(app, 2, &id), "{fault:?}");
+                app.check(2).await;
+            },
+        );
+    }
+}
+
+#[test]
+fn the_last_handover_names_the_faulty_disk() {
+    with_replicas(
+        2,
+        |settings| settings.expect = 2,
+        async |app| {
+            app.set_disk_fault(0, DiskFault::Unreadable, true);
+            app.env.sleep(SECOND * 20).await;
+            app.stop(&[1]).await;
+            let log = notices::lines().join("\n");
+            assert!(log.contains("the disk of n1 is faulty"), "{log}");
+            assert!(!log.contains("close_ms"), "{log}");
+        },
+    );
+}
+
+#[test]
+fn nobody_is_given_up_while_a_faulty_disk_may_have_the_only_copy() {
+    for fault in FAULTS {
+        Deployment::run_archived(
+            1,
+            3,
+            |_| {},
+            async |app| {
+                let generation = app.head().await.generation;
+                let ids = [app.node(0).id(), app.node(1).id()];
+                app.set_disk_fault(0, fault, true);
+                app.lose(&[1]);
+                app.add().await;
+                app.env.sleep(SECOND * 120).await;
+                assert!(ids.iter().all(|id| is_member(app, 2, id)), "{fault:?}");
+                assert_status(app, 2, "unavailable", "may have the only copy").await;
+                app.set_disk_fault(0, fault, false);
+                app.settle_and_check("the disk works again").await;
+                assert_eq!(app.head().await.generation, generation);
+            },
+        );
+    }
+}
+
+#[test]
+fn a_fault_of_all_disks_removes_nobody() {
+    for fault in FAULTS {
+        with_replicas(
+            4,
+            |_| {},
+            async |app| {
+                let ids = [0, 1, 2, 3].map(|replica| app.node(replica).id());
+                for is_on in [true, false] {
+                    for replica in 0..4 {
+                        app.set_disk_fault(replica, fault, is_on);
+                    }
+                    app.env.sleep(SECOND * 60).await;
+                }
+                app.all_ready().await;
+                assert!(ids.iter().all(|id| is_member(app, 0, id)), "{fault:?}");
+                app.check(0).await;
+            },
+        );
+    }
+}
+
+#[test]
+fn a_kept_disk_joins_beside_a_faulty_one() {
+    for fault in FAULTS {
+        with_replicas(3, keep_disks, async |app| {
+            app.set_disk_fault(0, fault, true);
+            let new = app.add().await;
+            app.env.sleep(SECOND * 90).await;
+            let status = app.node(new).status().await.unwrap();
+            assert_eq!(status.partitions_moving, 0, "{fault:?}: {status:?}");
+            assert_status(app, new, "degraded", "ringkeep cluster remove").await;
+            let own = app.node(0).status().await.unwrap();
+            let is_outdated = own.notes[0].contains("outdated");
+            assert_eq!(is_outdated, own.epoch < status.epoch, "{fault:?}: {own:?}");
+            app.check(new).await;
+        });
+    }
+}
+
+#[test]
+fn a_member_whose_disk_has_failed_is_refused_a_leave() {
+    with_replicas(4, keep_disks, async |app| {
+        app.set_disk_fault(0, DiskFault::Failed, true);
+        app.env.sleep(SECOND * 5).await;
+        for replica in [0, 1] {
+            let node_id = Some(app.node(0).id());
+            let node = app.node(replica);
+            let started = node.start_task(AdminOperation::Leave { node_id }).await;
+            let refused = started.err().unwrap();
+            assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
+        }
+    });
+}
+
+#[test]
+fn a_kept_disk_leaves_beside_a_faulty_one() {
+    for fault in FAULTS {
+        with_replicas(5, keep_disks, async |app| {
+            app.set_disk_fault(0, fault, true);
+            let node = app.node(1);
+            let leave = node.start_task(AdminOperation::Leave { node_id: None });
+            leave.await.unwrap().wait(Some(SECOND * 90)).await.unwrap();
+            app.check(2).await;
+        });
+    }
+}
+
+#[test]
+fn a_faulty_disk_is_replaced_among_five_without_a_new_replica() {
+    for fault in FAULTS {
+        with_replicas(
+            5,
+            |_| {},
+            async |app| {
+                let id = app.node(0).id();
+                app.set_disk_fault(0, fault, true);
+                app.env.sleep(SECOND * 60).await;
+                assert!(!is_member(app, 1, &id), "{fault:?}");
+                app.check(1).await;
+            },
+        );
+    }
+}
+
+#[test]
+fn a_client_gets_no_outdated_status() {
+    for hangs in [false, true] {
+        World::run(Plan::new(1, 3, Durability::Interval), async |world| {
+            let World { cluster, env, .. } = &world;
+            world.start().await.unwrap();
+            let client = cluster.outside(0).await.unwrap();
+            cluster.break_disk(0, !hangs);
+            cluster.hang_disk(0, hangs);
+            let bucket = BucketSettings::named("later", Replicas::Count(3));
+            cluster.node(1).create_bucket(bucket).await.unwrap();
+            env.sleep(SECOND * 10).await;
+            let latest = cluster.node(1).status().await.unwrap();
+            assert_eq!(client.store.status().await.unwrap().epoch, latest.epoch);
+        });
+    }
+}
