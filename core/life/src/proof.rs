@@ -3,7 +3,7 @@
 /// Why a directory holds nothing that exists only there.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Proof {
-    /// Its cluster has never accepted a write.
+    /// It has never had a cluster that accepts writes.
     NeverServed,
     /// The other members have taken over its partitions.
     TakenOver,

@@ -53,6 +53,8 @@ pub(super) enum BucketCommand {
         name: String,
     },
     /// Delete a bucket and all its data.
+    ///
+    /// It then waits until every member has deleted the data, even one that is down. --timeout ends only that wait.
     Drop {
         /// Bucket name.
         name: String,

@@ -19,6 +19,9 @@ impl Life {
             return Vec::from_iter(creates.then_some(Action::Load(None)));
         };
         match (self.phase, self.view.clone()) {
+            (Phase::Joining, None) if self.is_listed_in_vain(&head) => {
+                vec![self.meet(Fate::Erase(Proof::NeverServed))]
+            }
             (Phase::Joining, None) => self.press_claim(&head),
             (Phase::Applying, _) => {
                 let has_waited =
@@ -33,6 +36,17 @@ impl Life {
             (phase, Some(view)) if phase.is_member() => self.face_other_cluster(&head, &view),
             _ => Vec::new(),
         }
+    }
+
+    /// Whether a cluster has admitted this node, and has died before the node got its topology. Other new nodes would
+    /// take it for a survivor, and never create a cluster. So it begins again under a new id.
+    fn is_listed_in_vain(&self, head: &HeadView) -> bool {
+        let has_waited = self.probe.is_some() && self.in_phase > self.config.times.absence;
+        let has_survivor = self.facts().is_some_and(|facts| facts.has_survivor());
+        head.roster.member(&self.id).is_some()
+            && has_waited
+            && !has_survivor
+            && self.can_start_anew()
     }
 
     /// Decides on the head of this member's own cluster.

@@ -52,9 +52,9 @@ impl Administration {
         name: &str,
         deadline: Deadline,
     ) -> Result<Body> {
+        self.topology.verify_latest(deadline).await?;
         let bucket = self.bucket_by_name(name, deadline).await?.id;
-        self.agreement
-            .propose(&TopologyChange::DropBucket(bucket), deadline)
+        self.change(&TopologyChange::DropBucket(bucket), deadline)
             .await?;
         let admin = Arc::clone(self);
         Ok(body(async move |progress| {

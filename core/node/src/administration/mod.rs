@@ -42,6 +42,8 @@ const TASK_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How often an operation checks whether the cluster has loaded its archive.
 const OPENING_INTERVAL: Duration = Duration::from_millis(20);
+/// How long the creation of a bucket that exists waits for the voters.
+const VERIFY_TIME: Duration = Duration::from_millis(250);
 
 /// Runs admin operations.
 pub(super) struct Administration {
@@ -117,15 +119,36 @@ impl Administration {
             .await
     }
 
+    /// Makes a change, and waits until most voters have it. Verify the topology before: under an old one, the change
+    /// may seem to be in effect already.
+    async fn change(&self, change: &TopologyChange, deadline: Deadline) -> Result<()> {
+        self.agreement.propose(change, deadline).await?;
+        let verified = self.topology.verify(deadline).await;
+        verified.map_err(|error| error.maybe_applied_if(true))
+    }
+
     async fn create_bucket(&self, wanted: BucketSettings, deadline: Deadline) -> Result<()> {
-        let before = self.topology.current().ok_or_else(no_cluster)?;
-        let change = TopologyChange::CreateBucket(wanted.clone());
-        let topology = self.agreement.propose(&change, deadline).await?;
-        // An application that repeats the creation at each start must not depend on the voters.
-        if before.bucket_named(&wanted.name).is_none() {
-            let verified = self.topology.verify(deadline).await;
-            verified.map_err(|error| error.maybe_applied_if(true))?;
+        let known = || self.topology.current().ok_or_else(no_cluster);
+        let mut doubt = Ok(());
+        if known()?.bucket_named(&wanted.name).is_some() {
+            // It may have been dropped. But an application that repeats the creation at each start must not depend on
+            // the voters.
+            let limit = self.env.deadline(VERIFY_TIME.min(deadline.remaining() / 4));
+            doubt = self.topology.verify_latest(limit).await;
         }
+        let change = TopologyChange::CreateBucket(wanted.clone());
+        if known()?.bucket_named(&wanted.name).is_none() {
+            self.change(&change, deadline).await?;
+        } else {
+            self.agreement.propose(&change, deadline).await?;
+            if doubt.is_err() {
+                notice::warn(&format!(
+                    "bucket {:?} exists as far as this member knows, but most voters have not confirmed that",
+                    wanted.name
+                ));
+            }
+        }
+        let topology = known()?;
         let bucket = topology.bucket_named(&wanted.name);
         if bucket.is_some_and(|bucket| !bucket.same_as(&wanted)) {
             notice::warn(&format!(
@@ -162,9 +185,8 @@ impl Administration {
                 return self.ended_task(kind);
             }
             AdminOperation::AlterBucket { name, changes } => {
-                self.bucket_by_name(&name, deadline).await?;
-                self.agreement
-                    .propose(&TopologyChange::AlterBucket { name, changes }, deadline)
+                self.topology.verify_latest(deadline).await?;
+                self.change(&TopologyChange::AlterBucket { name, changes }, deadline)
                     .await?;
                 return self.ended_task(kind);
             }
@@ -173,12 +195,12 @@ impl Administration {
                 capacity,
                 location,
             } => {
-                self.agreement
-                    .propose(
-                        &TopologyChange::Alter(node_id, capacity, location),
-                        deadline,
-                    )
-                    .await?;
+                self.topology.verify_latest(deadline).await?;
+                self.change(
+                    &TopologyChange::Alter(node_id, capacity, location),
+                    deadline,
+                )
+                .await?;
                 return self.ended_task(kind);
             }
             AdminOperation::Recover {} => {

@@ -13,6 +13,9 @@ use ringkeep_peers::current;
 use ringkeep_ring::{Kind, Topology};
 use ringkeep_wire::control::{Peer, decode_topology, encode_topology};
 
+/// Pause after a renewal that has changed nothing.
+const IDLE_CLAIM_PAUSE: Duration = Duration::from_millis(100);
+
 /// A change of the head. It may run several times.
 pub(super) type HeadChange<'a> = &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync);
 
@@ -178,7 +181,11 @@ impl HeadWriter {
             ))
         };
         match self.archive.change(&claim).await {
-            Err(error) if error.kind() == ErrorKind::Canceled => Ok(self.archive.known_head()),
+            Err(error) if error.kind() == ErrorKind::Canceled => {
+                // The same head calls for the same renewal, so this would repeat without a pause.
+                self.core.env.sleep(IDLE_CLAIM_PAUSE).await;
+                Ok(self.archive.known_head())
+            }
             written => written.map(Some),
         }
     }

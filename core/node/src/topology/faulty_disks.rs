@@ -44,8 +44,7 @@ impl NodeTopology {
         let latest = self.with_members(read).flatten().unwrap_or_default();
         let is_stuck = self.engine.is_hanging() && self.is_behind(latest);
         if is_stuck || self.unstored.get().is_some() {
-            let text = "this status is outdated, because the disk of this member cannot store the latest topology: \
-                ask another member";
+            let text = "this member is outdated, because its disk cannot store the latest topology: ask another one";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         Ok(())

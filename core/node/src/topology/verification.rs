@@ -1,5 +1,5 @@
-//! Verifies the topology with a majority of the voters. The creation of a bucket ends with that, and so does the search
-//! for an unknown one. Two majorities share a voter, so no node denies a bucket that was created.
+//! Verifies the topology with a majority of the voters. Each change of a bucket ends with that, and so does the search
+//! for an unknown one. Two majorities share a voter, so no node denies a change that was acknowledged.
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -34,6 +34,20 @@ impl NodeTopology {
             return Ok(());
         }
         taken.and(Err(silent_voters()))
+    }
+
+    /// Repeats `verify` until it finds no newer topology. The current one then has every change that was acknowledged.
+    ///
+    /// # Errors
+    /// The same as for `verify` and `check_follows`.
+    pub(crate) async fn verify_latest(&self, deadline: Deadline) -> Result<()> {
+        loop {
+            let known = self.newest().ok_or_else(no_cluster)?;
+            self.verify(deadline).await?;
+            if self.newest().is_some_and(|now| now.epoch == known.epoch) {
+                return self.check_follows();
+            }
+        }
     }
 
     /// Verifies the topology for a client.

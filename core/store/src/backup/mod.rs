@@ -195,9 +195,8 @@ fn deadline(store: &Store) -> Deadline {
 async fn topology_and_time(store: &Store) -> Result<(Arc<Topology>, u64)> {
     retry(store, || async {
         driver_of(store).refresh(deadline(store)).await?;
-        let topology = store.topology().ok_or_else(no_cluster)?;
         Ok((
-            topology,
+            verified_topology(store).await?,
             driver_of(store)
                 .events(EventsRequest::default())
                 .await?
@@ -205,6 +204,18 @@ async fn topology_and_time(store: &Store) -> Result<(Arc<Topology>, u64)> {
         ))
     })
     .await
+}
+
+/// A topology that most voters confirm. A member that is cut off may not know of all buckets.
+async fn verified_topology(store: &Store) -> Result<Arc<Topology>> {
+    let deadline = deadline(store);
+    loop {
+        let known = store.topology().ok_or_else(no_cluster)?;
+        driver_of(store).verify(deadline).await?;
+        if store.topology().is_some_and(|now| now.epoch == known.epoch) {
+            return Ok(known);
+        }
+    }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a share for people")]

@@ -283,6 +283,7 @@ fn the_drop_of_a_killed_member_happens_within_seconds_or_never() {
             let dropping = async { proposer.drop_bucket("carts").await };
             let _dropped = until_kill.limit(dropping).await;
             cluster.apply(&Fault::Kill { node: 0 });
+            env.sleep(SECOND / 10).await;
             cluster.start(0).await.unwrap();
             if machines > 1 {
                 env.sleep(SECOND * 8).await;
@@ -296,4 +297,27 @@ fn the_drop_of_a_killed_member_happens_within_seconds_or_never() {
             );
         });
     }
+}
+
+#[test]
+fn a_member_that_is_cut_off_confirms_no_change() {
+    let durability = ringkeep_base::settings::Durability::Interval;
+    World::run(plan(durability), async |world| {
+        founded(&world).await;
+        let alter = async |machine, w| {
+            let changes = BucketChanges {
+                w: Some(w),
+                ..BucketChanges::default()
+            };
+            store(&world, machine).alter_bucket("carts", changes).await
+        };
+        alter(0, Level::Count(2)).await.unwrap();
+        world.env.sleep(SECOND).await;
+        for other in ["m1", "m2"] {
+            world.cluster.network().cut_both("m0", other);
+        }
+        alter(1, Level::Count(1)).await.unwrap();
+        let refused = alter(0, Level::Count(2)).await.unwrap_err();
+        assert!(refused.retryable(), "{refused}");
+    });
 }
