@@ -300,7 +300,7 @@ fn the_drop_of_a_killed_member_happens_within_seconds_or_never() {
 }
 
 #[test]
-fn a_member_that_is_cut_off_confirms_no_change() {
+fn a_member_that_is_cut_off_confirms_no_change_and_no_backup() {
     let durability = ringkeep_base::settings::Durability::Interval;
     World::run(plan(durability), async |world| {
         founded(&world).await;
@@ -319,5 +319,13 @@ fn a_member_that_is_cut_off_confirms_no_change() {
         alter(1, Level::Count(1)).await.unwrap();
         let refused = alter(0, Level::Count(2)).await.unwrap_err();
         assert!(refused.retryable(), "{refused}");
+        // It must fail before it touches its target.
+        let options = ringkeep::BackupOptions {
+            target: "/dev/null/backup".to_owned(),
+            secret: None,
+        };
+        let backup = store(&world, 0).backup(options).await.unwrap();
+        let refused = backup.wait(None).await.unwrap_err();
+        assert!(refused.message().contains("most voters"), "{refused}");
     });
 }
