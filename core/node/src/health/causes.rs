@@ -14,7 +14,7 @@ use ringkeep_store::MemberInfo;
 /// Maximum number of members with a note of their own.
 const MEMBERS_NAMED: usize = 16;
 
-/// What gossip tells of the copies of the members that answer.
+/// The reports of the members that answer, as far as gossip tells.
 fn reports_of_running(topology: &Topology, members: &[MemberInfo], lacking: &Reports) -> Reports {
     members
         .iter()
