@@ -93,9 +93,9 @@ function tlsFiles(tls) {
 
 /** Throws unless the options are an object. */
 function checkObject(options) {
-  const isObject = typeof options === 'object' && options !== null
-  // A promise or a map has no entries of its own, and would pass for no options at all.
-  if (isObject && typeof options.then !== 'function' && !(Symbol.iterator in options)) return options
+  // A promise, a map or a pattern has no entries of its own, and would pass for no options at all.
+  const tag = Object.prototype.toString.call(options)
+  if (tag === '[object Object]' || tag === '[object Module]') return options
   throw invalid(`options must be an object, not ${typeName(options)}`)
 }
 

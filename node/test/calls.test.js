@@ -176,6 +176,7 @@ describe('promises', () => {
   test('an_unknown_option_is_named', async () => {
     await assert.rejects(db.get('k', { colour: 1 }), /unknown option "colour"/)
     await assert.rejects(db.clear(Promise.resolve({ prefix: 'tmp:' })), /not an object of class Promise/)
+    await assert.rejects(db.clear(/^tmp:/), /not an object of class RegExp/)
     await assert.rejects(db.clear(new Map([['prefix', 'tmp:']])), /not an object of class Map/)
     await assert.rejects(open(undefined, { colour: 1 }), /unknown option "colour"/)
     await assert.rejects(open(undefined, { config: { colour: 1 } }), /"colour"/)

@@ -218,6 +218,12 @@ impl Eventual {
         undelivered > 0 || self.coordinator.writes_in_flight() > 0
     }
 
+    /// Like `may_have_sole_copies`, but only for acknowledged writes that have failed to reach other owners.
+    #[must_use]
+    pub fn has_unconfirmed_writes(&self) -> bool {
+        self.replica.fallbacks().pending() > 0 || self.coordinator.has_hints_of_sole_copies()
+    }
+
     /// The members of this data centre that have missed writes, with the number of hints and fallback copies for
     /// each. Other data centres are left out, because hints are the usual way in which they get writes.
     #[must_use]

@@ -52,7 +52,7 @@ pub struct DiskFaults {
     pub sync_ms_per_mb: AtomicU64,
     /// Whether no fsync ends.
     pub hangs: AtomicBool,
-    /// Whether the disk cannot read a table. Scans of data then fail.
+    /// Whether the disk cannot read a table. Reads of data then fail.
     pub is_unreadable: AtomicBool,
     /// How many times the disk will refuse to store the end of a copy's recovery.
     pub refused_recoveries: AtomicU64,
@@ -68,8 +68,8 @@ impl DiskFaults {
         }
     }
 
-    fn check_readable(&self) -> Result<()> {
-        if self.is_unreadable.load(Ordering::Relaxed) {
+    fn check_readable(&self, key: &[u8]) -> Result<()> {
+        if self.is_unreadable.load(Ordering::Relaxed) && key.first() == Some(&DATA) {
             return Err(Error::new(ErrorKind::Io, "a bad sector"));
         }
         Ok(())
@@ -184,7 +184,7 @@ impl Observed {
 
 impl Engine for Observed {
     fn get_cached(&self, key: &[u8]) -> Cached {
-        if self.damage.check(key).is_err() {
+        if self.damage.check(key).is_err() || self.faults.check_readable(key).is_err() {
             Cached::Unknown
         } else {
             self.inner.get_cached(key)
@@ -193,6 +193,7 @@ impl Engine for Observed {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.damage.check(key)?;
+        self.faults.check_readable(key)?;
         self.inner.get(key)
     }
 
@@ -256,7 +257,7 @@ impl Engine for Observed {
     }
 
     fn read_failure(&self) -> Option<Error> {
-        self.faults.check_readable().err()
+        self.faults.check_readable(&[DATA]).err()
     }
 
     fn durability(&self) -> Durability {
@@ -264,9 +265,7 @@ impl Engine for Observed {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage> {
-        if from.first() == Some(&DATA) {
-            self.faults.check_readable()?;
-        }
+        self.faults.check_readable(from)?;
         let page = self.inner.scan(from, to, items_max, bytes_max)?;
         self.damage.check_page(from, to, &page)?;
         Ok(page)

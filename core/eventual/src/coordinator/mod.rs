@@ -13,6 +13,7 @@ mod scan;
 pub mod tally;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::Context;
@@ -34,6 +35,8 @@ pub struct Coordinator {
     context: Context,
     /// Each write holds a reference until all owners have confirmed it, or have a hint.
     writes: Arc<()>,
+    /// Whether a write may have been acknowledged with a single copy, here or by an earlier process with hints left.
+    has_written_alone: AtomicBool,
     /// Limits its requests in flight to other members.
     in_flight: InFlightLimit,
     /// Writes that will share the next write to the log.
@@ -103,6 +106,7 @@ impl Coordinator {
         let settings = &context.settings;
         Self {
             writes: Arc::default(),
+            has_written_alone: AtomicBool::new(context.hints.len() > 0),
             in_flight: InFlightLimit::new(settings),
             queued: ringkeep_base::sync::Mutex::default(),
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
@@ -115,6 +119,11 @@ impl Coordinator {
     #[must_use]
     pub fn writes_in_flight(&self) -> usize {
         Arc::strong_count(&self.writes) - 1
+    }
+
+    /// Whether one of its hints may stand for an acknowledged write that no other node has.
+    pub(crate) fn has_hints_of_sole_copies(&self) -> bool {
+        self.has_written_alone.load(Ordering::Relaxed) && self.context.hints.len() > 0
     }
 
     /// The role in which this node may coordinate a key: owner, or fallback for a sloppy request. `None` if

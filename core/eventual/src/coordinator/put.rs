@@ -4,6 +4,7 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -331,6 +332,9 @@ impl Coordinator {
             .iter()
             .filter(|(node, ())| replicas.owners.contains(node))
             .count();
+        if stored.len() == 1 {
+            self.has_written_alone.store(true, Ordering::Relaxed);
+        }
         Written {
             dot: minted.dot,
             seen: minted.seen,

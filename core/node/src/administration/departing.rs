@@ -8,6 +8,7 @@ use super::Administration;
 use super::repairing::share;
 use super::tasks::{Body, Progress, body};
 use crate::archive::Plan;
+use crate::topology::unwritable_leaver;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -152,7 +153,7 @@ impl Administration {
     /// Waits for the handover of a member that is leaving.
     ///
     /// # Errors
-    /// `QuorumUnavailable` if a topology lets it stay.
+    /// `QuorumUnavailable` if a topology lets it stay, or its disk stores nothing any more.
     async fn unless_it_stays(
         &self,
         number: NodeNumber,
@@ -166,9 +167,17 @@ impl Administration {
                 self.env.sleep(POLL_INTERVAL).await;
             }
         };
+        let stuck = async {
+            while !self.peers.silenced().contains_key(&number)
+                || !self.topology.unwritable_disks().contains(&number)
+            {
+                self.env.sleep(POLL_INTERVAL).await;
+            }
+        };
         tokio::select! {
             biased;
             ended = handover => ended,
+            () = stuck => Err(unwritable_leaver(number)),
             () = cancelled => {
                 let text = "the member stays, because a recovery needs it or it has restarted: let it leave again \
                     when the cluster is healthy";

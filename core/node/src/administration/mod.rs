@@ -122,31 +122,29 @@ impl Administration {
     /// Makes a change, and waits until most voters have it. Verify the topology before: under an old one, the change
     /// may seem to be in effect already.
     async fn change(&self, change: &TopologyChange, deadline: Deadline) -> Result<()> {
+        self.topology.check_stores()?;
         self.agreement.propose(change, deadline).await?;
         let verified = self.topology.verify(deadline).await;
         verified.map_err(|error| error.maybe_applied_if(true))
     }
 
     async fn create_bucket(&self, wanted: BucketSettings, deadline: Deadline) -> Result<()> {
-        let known = || self.topology.current().ok_or_else(no_cluster);
-        let mut doubt = Ok(());
+        let known = || self.topology.newest().ok_or_else(no_cluster);
+        let mut verified = Ok(());
         if known()?.bucket_named(&wanted.name).is_some() {
             // It may have been dropped. But an application that repeats the creation at each start must not depend on
             // the voters.
             let limit = self.env.deadline(VERIFY_TIME.min(deadline.remaining() / 4));
-            doubt = self.topology.verify_latest(limit).await;
+            verified = self.topology.verify_latest(limit).await;
         }
         let change = TopologyChange::CreateBucket(wanted.clone());
-        if known()?.bucket_named(&wanted.name).is_none() {
+        if change.apply(&*known()?)?.is_some() {
             self.change(&change, deadline).await?;
-        } else {
-            self.agreement.propose(&change, deadline).await?;
-            if doubt.is_err() {
-                notice::warn(&format!(
-                    "bucket {:?} exists as far as this member knows, but most voters have not confirmed that",
-                    wanted.name
-                ));
-            }
+        } else if verified.is_err() {
+            notice::warn(&format!(
+                "bucket {:?} exists as far as this member knows, but most voters have not confirmed that",
+                wanted.name
+            ));
         }
         let topology = known()?;
         let bucket = topology.bucket_named(&wanted.name);
@@ -178,6 +176,9 @@ impl Administration {
         );
         if !concerns_members {
             self.await_opening(deadline).await?;
+        }
+        if self.needs_own_disk(&operation) {
+            self.topology.check_stores()?;
         }
         let work = match operation {
             AdminOperation::CreateBucket(settings) => {
@@ -246,6 +247,19 @@ impl Administration {
             }
         };
         self.run_task(kind, work)
+    }
+
+    /// Whether another member should do this if this one's disk stores nothing.
+    fn needs_own_disk(&self, operation: &AdminOperation) -> bool {
+        match operation {
+            // The first may find its bucket, and the others concern only this member.
+            AdminOperation::CreateBucket(_)
+            | AdminOperation::Compare { .. }
+            | AdminOperation::Sweep { .. }
+            | AdminOperation::WaitArchived { .. } => false,
+            AdminOperation::Leave { node_id } => node_id.as_ref().is_some_and(|id| *id != self.id),
+            _ => true,
+        }
     }
 
     /// Waits until the cluster has loaded its archive, which replaces all buckets.

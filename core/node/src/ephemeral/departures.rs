@@ -372,6 +372,10 @@ impl Departures {
         else {
             return Ok(());
         };
+        let holders = self.topology.sole_holders();
+        if turnover.removed.is_some_and(|node| holders.contains(&node)) {
+            return Ok(());
+        }
         let deadline = self.env.deadline(self.settings.timeout());
         let next = self
             .agreement

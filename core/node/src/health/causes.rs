@@ -30,6 +30,7 @@ pub(super) fn disk_notes(
     topology: &Topology,
     members: &[MemberInfo],
     lacking: &Reports,
+    sole_holders: &BTreeSet<NodeNumber>,
 ) -> Vec<String> {
     let up = reports_of_running(topology, members, lacking);
     let is_faulty = |member: &&Member| {
@@ -42,8 +43,8 @@ pub(super) fn disk_notes(
         let lost = MovePlanner::new(topology, &up).lost_without(*number, by_majority);
         let remedy = if topology.members.len() == 1 {
             "it has the only copy. Keep its directory, and mend the disk".to_owned()
-        } else if !lost.is_empty() {
-            "it may have the only copy of some writes, so moves, removals and recoveries wait for it. Mend the \
+        } else if !lost.is_empty() || sole_holders.contains(number) {
+            "it may have the only copy of some writes, so moves, removals and recoveries can wait for it. Mend the \
             disk, or start missing members again. Only to go on without those writes, stop it, and keep its directory"
                 .to_owned()
         } else if member.ephemeral {
@@ -202,8 +203,12 @@ pub(super) fn quorum_note(topology: &Topology, partitions_available: u32) -> Str
     )
 }
 
-/// Says that partitions have to move, and names a dead member that they wait for.
-pub(super) fn moves_note(topology: &Topology, members: &[MemberInfo]) -> String {
+/// Says that partitions have to move, and names a member that they wait for: a dead one, or one in `faulty`.
+pub(super) fn moves_note(
+    topology: &Topology,
+    members: &[MemberInfo],
+    faulty: &BTreeSet<NodeNumber>,
+) -> String {
     let is_awaited = |member: &&MemberInfo| {
         let number = NodeNumber(member.number);
         // An ephemeral member is removed without an operator.
@@ -211,7 +216,8 @@ pub(super) fn moves_note(topology: &Topology, members: &[MemberInfo]) -> String 
             .members
             .get(&number)
             .is_some_and(|listed| !listed.ephemeral);
-        member.state == "down" && keeps_disk && topology.move_plan().awaits_copies_by(number)
+        let is_out = member.state == "down" || faulty.contains(&number);
+        is_out && keeps_disk && topology.move_plan().awaits_copies_by(number)
     };
     let moving = topology.move_plan().moving();
     match members.iter().find(is_awaited) {

@@ -17,6 +17,7 @@ pub use latency::{Operation, OperationLatency};
 pub use metrics::PeerLoad;
 pub(crate) use metrics::metrics_now;
 pub(crate) use problems::{
-    ProblemKind, ProblemMonitor, has_disk_failed, is_disk_fault, shared_problems,
+    ProblemKind, ProblemMonitor, has_unconfirmed_writes, is_disk_fault, is_disk_unwritable,
+    shared_problems,
 };
 pub(crate) use status::Health;

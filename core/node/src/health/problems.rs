@@ -45,10 +45,12 @@ const DISK_FAILING: &str =
 const DISK_HANGING: &str = "the disk does not answer: other nodes take over the writes of this one, if there are any. Check the disk";
 /// The start of the problem of a member whose disk fails to read.
 const DISK_UNREADABLE: &str = "the disk fails to read a table";
+/// The end of the problem of a faulty disk that may have the only copy of some writes.
+const UNCONFIRMED_WRITES: &str = ". It has writes that other owners lack";
 
 /// The end of an error with a long path. Gossip refuses a problem above 512 bytes.
 fn end_of(message: &str) -> &str {
-    const BYTES_MAX: usize = 250;
+    const BYTES_MAX: usize = 230;
     let mut starts = message.len().saturating_sub(BYTES_MAX)..message.len();
     starts
         .find_map(|start| message.get(start..))
@@ -57,17 +59,22 @@ fn end_of(message: &str) -> &str {
 
 /// Whether a member with this problem refuses writes.
 pub(super) fn refuses_writes(problem: &str) -> bool {
-    [DISK_FULL, MEMORY_FULL, DISK_FAILING].contains(&problem)
+    [DISK_FULL, MEMORY_FULL].contains(&problem) || problem.starts_with(DISK_FAILING)
 }
 
 /// Whether a member with this problem cannot even store a topology.
-pub(crate) fn has_disk_failed(problem: &str) -> bool {
-    problem == DISK_FAILING
+pub(crate) fn is_disk_unwritable(problem: &str) -> bool {
+    problem.starts_with(DISK_FAILING) || problem.starts_with(DISK_HANGING)
 }
 
 /// Whether the disk of a member with this problem has failed, hangs, or cannot read a table.
 pub(crate) fn is_disk_fault(problem: &str) -> bool {
-    [DISK_FAILING, DISK_HANGING].contains(&problem) || problem.starts_with(DISK_UNREADABLE)
+    is_disk_unwritable(problem) || problem.starts_with(DISK_UNREADABLE)
+}
+
+/// Whether a member with this problem has a faulty disk, which may have the only copy of some writes.
+pub(crate) fn has_unconfirmed_writes(problem: &str) -> bool {
+    problem.ends_with(UNCONFIRMED_WRITES)
 }
 
 /// A kind of problem.
@@ -302,6 +309,7 @@ impl ProblemMonitor {
                 log names the keys. Check the disk";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
         }
+        self.add_unconfirmed_writes(&mut found);
         if let Some(address) = self.foreign_address() {
             let text = format!(
                 "the node at {address} belongs to another cluster, but was expected in this one: back up both \
@@ -310,6 +318,15 @@ impl ProblemMonitor {
             found.insert(ProblemKind::TwoClusters, text);
         }
         found
+    }
+
+    fn add_unconfirmed_writes(&self, found: &mut Problems) {
+        let fault = found.values_mut().find(|text| is_disk_fault(text));
+        if let (Some(fault), Some(serving)) = (fault, self.serving.get())
+            && serving.eventual.has_unconfirmed_writes()
+        {
+            fault.push_str(UNCONFIRMED_WRITES);
+        }
     }
 
     /// Whether other members have restored all that this many damaged places have cost.

@@ -154,12 +154,13 @@ impl Health {
             notes.push(quorum_note(&topology, partitions_available));
         }
         notes.splice(..0, absences);
-        notes.extend(disk_notes(&topology, &members, &self.lacking()));
+        let holders = self.topology.sole_holders();
+        notes.extend(disk_notes(&topology, &members, &self.lacking(), &holders));
         if let Err(error) = self.topology.check_follows() {
             notes.insert(0, error.message().to_owned());
         }
         if moving > 0 && topology.departing.is_empty() && topology.relocating.is_empty() {
-            notes.push(moves_note(&topology, &members));
+            notes.push(moves_note(&topology, &members, &faulty));
         }
         for (number, departure) in &topology.departing {
             let id = topology
@@ -198,7 +199,7 @@ impl Health {
         let archive_lag = self.context.archive_status.lag();
         Status {
             health: health.to_owned(),
-            available,
+            available: is_served,
             epoch: topology.epoch.number,
             partitions: topology.partitions,
             partitions_available,
@@ -468,7 +469,7 @@ impl Health {
             .map(|topology| topology.voters.clone())
             .unwrap_or_default();
         let reached = voters.iter().filter(|voter| is_up(**voter)).count();
-        let text = if !status.available {
+        let text = if status.partitions_available < status.partitions {
             format!(
                 "{} of {} partitions have a quorum: \"ringkeep status\" names the cause and the remedy",
                 status.partitions_available, status.partitions

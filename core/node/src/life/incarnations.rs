@@ -13,7 +13,7 @@ use crate::attached::Presence;
 use crate::features::capabilities;
 use crate::lifecycle::{Host, LeaveUntil, start};
 use crate::notice;
-use crate::topology::{REMOVED_REMEDY, replicas_name};
+use crate::topology::{REMOVED_REMEDY, is_faulty, replicas_name};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::Mutex;
@@ -146,6 +146,9 @@ impl Incarnations {
         }
         let _turn = self.turn.lock().await;
         before.shutdown.retire().await;
+        if *action == Action::Retire {
+            self.await_sound_disk().await;
+        }
         let mut incarnation = None;
         while !self.closed.load(Ordering::Acquire) {
             match self.start_after(&before, action, &mut incarnation).await {
@@ -156,6 +159,24 @@ impl Incarnations {
                 Err(error) => tracing::warn!(%error, "this node cannot join again yet"),
             }
             self.host.env.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Keeps a node with a faulty disk out of the cluster, which would only replace it again.
+    async fn await_sound_disk(&self) {
+        let disk = self.disk();
+        if is_faulty(disk.as_ref()) {
+            notice::error(
+                "this node serves nothing until its disk works again, and keeps its directory: check the disk, then \
+                restart the process, or replace it",
+            );
+        }
+        while is_faulty(disk.as_ref()) && !self.closed.load(Ordering::Acquire) {
+            self.host.env.sleep(RETRY_PAUSE).await;
+            if disk.stats().is_failing {
+                // Only a write shows whether the disk takes writes again.
+                let _refused = disk.apply(Batch::new());
+            }
         }
     }
 

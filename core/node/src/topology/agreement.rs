@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::NodeTopology;
 use super::founding::first_topology;
 use super::paxos::{Attempt, Paxos, Voter};
-use crate::health::has_disk_failed;
+use super::{NodeTopology, unwritable_leaver};
 use crate::lifecycle::{NodeContext, Serving};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -85,31 +84,6 @@ impl Agreement {
         Ok(())
     }
 
-    /// Sends a client to another member if this one could not store the changed buckets.
-    fn check_disk(&self, topology: &Topology, next: &Topology) -> Result<()> {
-        let is_for_clients =
-            next.buckets != topology.buckets || next.restoring != topology.restoring;
-        if is_for_clients && topology.members.len() > 1 && self.engine.stats().is_failing {
-            let text = "the disk of this member has failed: ask another one";
-            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
-        }
-        Ok(())
-    }
-
-    /// Refuses the leave of a member that could not store a single step of it.
-    fn check_leaver(&self, topology: &Topology, id: &str) -> Result<()> {
-        let mut failed = self.topology.members_with(has_disk_failed);
-        if self.engine.stats().is_failing {
-            failed.extend(self.topology.number());
-        }
-        match topology.member_with_id(id) {
-            Some(member) if failed.contains(&member.number) => Err(Error::invalid(format!(
-                "the disk of {id} has failed, so it cannot hand over its data: see \"ringkeep status\""
-            ))),
-            _ => Ok(()),
-        }
-    }
-
     /// Applies a change to the topology, by agreement of the voters.
     ///
     /// # Errors
@@ -138,8 +112,12 @@ impl Agreement {
                 // The topology has the change, perhaps from the previous attempt.
                 return Ok(topology);
             };
-            self.check_disk(&topology, &next)
-                .map_err(|error| error.maybe_applied_if(maybe_applied))?;
+            if let TopologyChange::Leave(id) = change
+                && let Some(leaver) = topology.member_with_id(id)
+                && self.topology.unwritable_disks().contains(&leaver.number)
+            {
+                return Err(unwritable_leaver(leaver.number).maybe_applied_if(maybe_applied));
+            }
             if matches!(
                 change,
                 TopologyChange::CreateBucket(_) | TopologyChange::AlterBucket { .. }
@@ -149,10 +127,6 @@ impl Agreement {
             }
             if let TopologyChange::Replace(_, lost) = change {
                 let checked = self.check_replaceable(&topology, lost, deadline).await;
-                checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
-            }
-            if let TopologyChange::Leave(id) = change {
-                let checked = self.check_leaver(&topology, id);
                 checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
             }
             // A member that moves to another data centre hands over its data like one that leaves.

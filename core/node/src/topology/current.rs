@@ -197,7 +197,7 @@ impl NodeTopology {
             }
             self.engine.synced(self.engine.apply(batch)?).await
         };
-        if let Err(error) = stored.await {
+        if let Err(error) = self.unless_disk_hangs(Box::pin(stored)).await {
             self.keep_unstored(topology);
             let text = format!(
                 "this node cannot store the new topology: {}",
@@ -515,7 +515,7 @@ impl NodeTopology {
             let _fetched = topology.refresh(epoch, deadline).await;
             topology.fetching.store(false, Ordering::Release);
             let behind = topology
-                .current()
+                .newest()
                 .is_none_or(|current| current.epoch < epoch);
             if behind && let Some(from) = from {
                 let until = topology.env.deadline(IGNORE_CLAIM_TIME);

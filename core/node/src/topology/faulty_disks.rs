@@ -3,17 +3,54 @@
 //! no data. A claim does give up data, so it never names such a member: its disk may recover.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::{Agreement, NodeTopology};
-use crate::health::is_disk_fault;
-use ringkeep_base::env::Deadline;
+use crate::health::{has_unconfirmed_writes, is_disk_fault, is_disk_unwritable};
+use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_membership::Members;
+use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Reports;
+use ringkeep_storage::Engine;
+
+/// How often a wait for the disk checks whether it hangs.
+const HANG_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Whether the disk of this engine is faulty.
+pub(crate) fn is_faulty(engine: &dyn Engine) -> bool {
+    is_unwritable(engine) || engine.read_failure().is_some()
+}
+
+fn is_unwritable(engine: &dyn Engine) -> bool {
+    engine.stats().is_failing || engine.is_hanging()
+}
+
+/// The error of a leave whose member could not store its steps.
+pub(crate) fn unwritable_leaver(member: NodeNumber) -> Error {
+    let text = format!(
+        "the disk of n{member} has failed or hangs, so that member cannot hand over its data: see \"ringkeep status\""
+    );
+    Error::new(ErrorKind::QuorumUnavailable, text)
+}
 
 impl NodeTopology {
+    /// Gives up a write once the disk hangs, as if that had refused it. Requests may be waiting for it.
+    pub(super) async fn unless_disk_hangs(&self, write: BoxFuture<'_, Result<()>>) -> Result<()> {
+        let hang = async {
+            while !self.engine.is_hanging() {
+                self.env.sleep(HANG_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = hang => Err(Error::new(ErrorKind::Io, "the disk does not answer")),
+            written = write => written,
+        }
+    }
+
     /// The other members that gossip such a problem.
     pub(crate) fn members_with(&self, is_meant: fn(&str) -> bool) -> BTreeSet<NodeNumber> {
         let read = |members: &mut Members| {
@@ -28,11 +65,20 @@ impl NodeTopology {
     pub(crate) fn faulty_disks(&self) -> BTreeSet<NodeNumber> {
         let mut faulty = self.members_with(is_disk_fault);
         faulty.retain(|node| !self.peers.is_down(*node));
-        let engine = &self.engine;
-        if engine.stats().is_failing || engine.is_hanging() || engine.read_failure().is_some() {
+        if is_faulty(self.engine.as_ref()) {
             faulty.extend(self.number());
         }
         faulty
+    }
+
+    /// Like `faulty_disks`, without those that only fail to read.
+    pub(crate) fn unwritable_disks(&self) -> BTreeSet<NodeNumber> {
+        let mut unwritable = self.members_with(is_disk_unwritable);
+        unwritable.retain(|node| !self.peers.is_down(*node));
+        if is_unwritable(self.engine.as_ref()) {
+            unwritable.extend(self.number());
+        }
+        unwritable
     }
 
     /// Checks that this node's disk has not kept it from following the cluster.
@@ -40,20 +86,46 @@ impl NodeTopology {
     /// # Errors
     /// `QuorumUnavailable`, which sends a client to another member.
     pub(crate) fn check_follows(&self) -> Result<()> {
-        let read = |members: &mut Members| members.states().map(|state| state.epoch).max();
-        let latest = self.with_members(read).flatten().unwrap_or_default();
-        let is_stuck = self.engine.is_hanging() && self.is_behind(latest);
-        if is_stuck || self.unstored.get().is_some() {
+        if self.unstored.get().is_some() {
             let text = "this member is outdated, because its disk cannot store the latest topology: ask another one";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         Ok(())
     }
 
-    /// Tells `peers` of the faulty disks. A member that leaves is spared, so that it can hand over what it still reads.
+    /// Checks that this node can store a change of the topology, unless it is the only member.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable`, which sends a client to another member.
+    pub(crate) fn check_stores(&self) -> Result<()> {
+        let has_others = self
+            .current()
+            .is_some_and(|topology| topology.members.len() > 1);
+        if has_others && is_unwritable(self.engine.as_ref()) {
+            let text = "the disk of this member has failed or hangs: ask another one";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        self.check_follows()
+    }
+
+    /// The members with faulty disks that have writes to eventual buckets which other owners have not confirmed.
+    pub(crate) fn sole_holders(&self) -> BTreeSet<NodeNumber> {
+        let mut holders = self.members_with(has_unconfirmed_writes);
+        let serving = self.serving.upgrade();
+        if let Some(serving) = serving.as_ref().and_then(|serving| serving.get())
+            && serving.eventual.has_unconfirmed_writes()
+        {
+            holders.insert(serving.number);
+        }
+        &holders & &self.faulty_disks()
+    }
+
+    /// Tells `peers` of the faulty disks. It spares a member that leaves and still stores topologies, so that it can
+    /// hand over what it reads.
     pub(super) fn note_faulty_disks(&self, topology: &Topology) {
         let mut faulty = self.faulty_disks();
-        faulty.retain(|node| !topology.departing.contains_key(node));
+        let unwritable = self.unwritable_disks();
+        faulty.retain(|node| !topology.departing.contains_key(node) || unwritable.contains(node));
         self.peers.set_faulty(&faulty);
     }
 }

@@ -477,7 +477,9 @@ impl Paxos {
         let mut batch = Batch::new();
         batch.put(meta_key(name), value);
         let lsn = self.engine.apply(batch)?;
-        self.engine.synced(lsn).await
+        self.topology
+            .unless_disk_hangs(self.engine.synced(lsn))
+            .await
     }
 }
 

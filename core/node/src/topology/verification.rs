@@ -36,16 +36,16 @@ impl NodeTopology {
         taken.and(Err(silent_voters()))
     }
 
-    /// Repeats `verify` until it finds no newer topology. The current one then has every change that was acknowledged.
+    /// Repeats `verify` until it finds no newer topology. The newest one then has every change that was acknowledged.
     ///
     /// # Errors
-    /// The same as for `verify` and `check_follows`.
+    /// The same as for `verify`.
     pub(crate) async fn verify_latest(&self, deadline: Deadline) -> Result<()> {
         loop {
             let known = self.newest().ok_or_else(no_cluster)?;
             self.verify(deadline).await?;
             if self.newest().is_some_and(|now| now.epoch == known.epoch) {
-                return self.check_follows();
+                return Ok(());
             }
         }
     }

@@ -320,8 +320,11 @@ impl Shared {
                 return Err(error.clone());
             }
             self.check_open()?;
-            let is_stalled;
-            (progress, is_stalled) = self.changed.wait_for(progress, STALL_TIMEOUT);
+            // Otherwise writers would block all threads of the node in turn, for as long as the disk hangs.
+            let mut is_stalled = self.log.hangs_for(STALL_TIMEOUT);
+            if !is_stalled {
+                (progress, is_stalled) = self.changed.wait_for(progress, STALL_TIMEOUT);
+            }
             if is_stalled {
                 let message = format!(
                     "the disk does not keep up: no memtable was flushed for {STALL_TIMEOUT:?}. Write \

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ringkeep::{AdminOperation, BucketSettings, ErrorKind, Replicas};
+use ringkeep::{AdminOperation, BucketSettings, Replicas};
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
-use ringkeep_simulation::deployment::{Deployment, DiskFault};
+use ringkeep_simulation::deployment::{Deployment, DiskFault, EVENTUAL};
 use ringkeep_simulation::notices;
 
 use crate::archive::keep_disks;
@@ -155,18 +155,24 @@ fn a_kept_disk_joins_beside_a_faulty_one() {
 }
 
 #[test]
-fn a_member_whose_disk_has_failed_is_refused_a_leave() {
-    with_replicas(4, keep_disks, async |app| {
-        app.set_disk_fault(0, DiskFault::Failed, true);
-        app.env.sleep(SECOND * 5).await;
-        for replica in [0, 1] {
-            let node_id = Some(app.node(0).id());
-            let node = app.node(replica);
-            let started = node.start_task(AdminOperation::Leave { node_id }).await;
-            let refused = started.err().unwrap();
-            assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
+fn the_leave_of_a_member_that_stores_nothing_fails() {
+    for fault in [DiskFault::Failed, DiskFault::Hanging] {
+        // Without a delay, the others do not know of the fault yet.
+        for (asked, delay) in [(0, 20), (1, 20), (1, 0)] {
+            with_replicas(4, keep_disks, async |app| {
+                app.set_disk_fault(0, fault, true);
+                app.env.sleep(SECOND * delay).await;
+                let node_id = Some(app.node(0).id());
+                let leave = async {
+                    let node = app.node(asked);
+                    let task = node.start_task(AdminOperation::Leave { node_id }).await?;
+                    task.wait(Some(SECOND * 60)).await
+                };
+                let refused = leave.await.unwrap_err();
+                assert!(refused.message().contains("cannot hand over"), "{refused}");
+            });
         }
-    });
+    }
 }
 
 #[test]
@@ -193,26 +199,96 @@ fn a_faulty_disk_is_replaced_among_five_without_a_new_replica() {
                 app.set_disk_fault(0, fault, true);
                 app.env.sleep(SECOND * 60).await;
                 assert!(!is_member(app, 1, &id), "{fault:?}");
-                app.check(1).await;
+                let epoch = || app.node(1).topology().unwrap().epoch;
+                let before = epoch();
+                app.env.sleep(SECOND * 60).await;
+                assert_eq!(epoch(), before, "{fault:?}: it must stay away");
+                app.set_disk_fault(0, fault, false);
+                app.all_ready().await;
+                app.check(0).await;
             },
         );
     }
 }
 
 #[test]
-fn a_client_gets_no_outdated_status() {
+fn a_client_passes_over_a_member_that_stores_nothing() {
     for hangs in [false, true] {
         World::run(Plan::new(1, 3, Durability::Interval), async |world| {
             let World { cluster, env, .. } = &world;
             world.start().await.unwrap();
             let client = cluster.outside(0).await.unwrap();
-            cluster.break_disk(0, !hangs);
-            cluster.hang_disk(0, hangs);
+            let again = || BucketSettings::named("again", Replicas::Count(3));
+            client.store.create_bucket(again()).await.unwrap();
+            env.sleep(SECOND).await;
+            let first = cluster
+                .node(0)
+                .topology()
+                .unwrap()
+                .members
+                .first_key_value()
+                .unwrap()
+                .1
+                .id
+                .clone();
+            let first = cluster
+                .numbers()
+                .find(|machine| cluster.node(*machine).id() == first)
+                .unwrap();
+            let other = cluster.node((first + 1) % 3);
+            cluster.break_disk(first, !hangs);
+            cluster.hang_disk(first, hangs);
             let bucket = BucketSettings::named("later", Replicas::Count(3));
-            cluster.node(1).create_bucket(bucket).await.unwrap();
+            other.create_bucket(bucket).await.unwrap();
             env.sleep(SECOND * 10).await;
-            let latest = cluster.node(1).status().await.unwrap();
+            let latest = other.status().await.unwrap();
             assert_eq!(client.store.status().await.unwrap().epoch, latest.epoch);
+            client.store.drop_bucket("again").await.unwrap();
+            client.store.create_bucket(again()).await.unwrap();
+            let bucket = other.bucket("again");
+            bucket.put("key", "value").await.unwrap();
         });
     }
+}
+
+#[test]
+fn a_faulty_disk_with_writes_that_the_others_lack_is_not_replaced() {
+    with_replicas(
+        3,
+        |_| {},
+        async |app| {
+            let id = app.node(0).id();
+            app.split_off(&[0]);
+            let bucket = app.node(0).bucket(EVENTUAL);
+            bucket.put("sole", "value").w(1).await.unwrap();
+            app.set_disk_fault(0, DiskFault::Unreadable, true);
+            app.env.sleep(SECOND * 5).await;
+            app.network.heal_all();
+            app.add().await;
+            app.env.sleep(SECOND * 90).await;
+            assert!(is_member(app, 1, &id));
+            assert_status(app, 1, "degraded", "may have the only copy").await;
+            app.set_disk_fault(0, DiskFault::Unreadable, false);
+            app.all_ready().await;
+            app.stop(&[0]).await;
+            let found = app.node(1).bucket(EVENTUAL).get("sole").await.unwrap();
+            assert!(found.is_some());
+        },
+    );
+}
+
+#[test]
+fn the_calls_of_a_node_whose_disk_hangs_end_after_the_members_have_changed() {
+    with_replicas(3, keep_disks, async |app| {
+        app.set_disk_fault(0, DiskFault::Hanging, true);
+        app.add().await;
+        app.env.sleep(SECOND * 40).await;
+        for bucket in ["default", EVENTUAL].map(|name| app.node(0).bucket(name)) {
+            for key in 0..20 {
+                let put = async { bucket.put(key.to_string(), "value").await };
+                let ended = app.env.deadline(SECOND * 10).limit(put).await;
+                ended.expect("it ends").expect("other owners take it");
+            }
+        }
+    });
 }
