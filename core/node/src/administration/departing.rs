@@ -177,7 +177,10 @@ impl Administration {
         tokio::select! {
             biased;
             ended = handover => ended,
-            () = stuck => Err(unwritable_leaver(number)),
+            () = stuck => {
+                let text = format!("{}. It still leaves if its disk recovers", unwritable_leaver(number).message());
+                Err(Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true))
+            }
             () = cancelled => {
                 let text = "the member stays, because a recovery needs it or it has restarted: let it leave again \
                     when the cluster is healthy";

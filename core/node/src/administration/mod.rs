@@ -365,7 +365,7 @@ impl Administration {
                 if start.epoch.is_some() {
                     topology = self
                         .topology
-                        .current()
+                        .newest()
                         .filter(|topology| topology.epoch > known);
                 }
                 watch

@@ -38,7 +38,7 @@ fn without_buckets(mut reply: Kind) -> Kind {
 pub(super) async fn answer_control(
     core: &Arc<NodeCore>,
     bytes: Bytes,
-    peer: &Connection,
+    peer: &Arc<Connection>,
 ) -> Result<Bytes> {
     let hello = peer.hello();
     let from_member = hello.role != Role::Client;
@@ -71,10 +71,17 @@ pub(super) async fn answer_control(
         // Founders are not members yet. They agree on a decree that is named after their seed list.
         Kind::Prepare(_) | Kind::Accept(_) => core.paxos.answer(kind).await,
         Kind::Learn(learn) => core.agreement.answer_learn(learn, from_member).await,
-        Kind::FetchTopology(fetch) => core.topology.answer_fetch(&fetch),
+        Kind::FetchTopology(fetch) => core.topology.answer_fetch(&fetch, from_member),
         Kind::VerifyTopology(fetch) => core.topology.answer_verify(&fetch).await,
         Kind::Join(join) => answer_join(core, join, peer).await,
-        Kind::Gossip(gossip) => core.gossip.answer(gossip, hello),
+        Kind::Gossip(gossip) => {
+            let reply = core.gossip.answer(gossip, hello);
+            if let (Ok(_), Some(sender)) = (&reply, core.handshakes.speaker(hello)) {
+                // A leader that can open no connections needs one before any other owner sends it a ballot.
+                core.peers.note_inbound(sender, peer);
+            }
+            reply
+        }
         Kind::GossipDelta(delta) => core.gossip.answer_delta(delta),
         Kind::AskMoves(ask) => core.moves.answer(ask).await,
         Kind::Persist(_) => answer_persist(core, from_member).await,

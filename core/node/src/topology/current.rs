@@ -197,7 +197,7 @@ impl NodeTopology {
             }
             self.engine.synced(self.engine.apply(batch)?).await
         };
-        if let Err(error) = self.unless_disk_hangs(Box::pin(stored)).await {
+        if let Err(error) = self.stored_in_time(Box::pin(stored)).await {
             self.keep_unstored(topology);
             let text = format!(
                 "this node cannot store the new topology: {}",
@@ -398,7 +398,10 @@ impl NodeTopology {
 
     /// Replies with this node's epoch, all known addresses, and the topology if it is newer than `have`.
     pub(crate) fn reply(&self, have: Epoch) -> Kind {
-        let topology = self.current();
+        self.reply_with(self.current(), have)
+    }
+
+    fn reply_with(&self, topology: Option<Arc<Topology>>, have: Epoch) -> Kind {
         let epoch = topology
             .as_ref()
             .map(|topology| topology.epoch)
@@ -411,8 +414,8 @@ impl NodeTopology {
         })
     }
 
-    /// Answers a request for the topology.
-    pub(crate) fn answer_fetch(&self, fetch: &FetchTopology) -> Result<Kind> {
+    /// Answers a request for the topology. A client also gets one that the disk has refused.
+    pub(crate) fn answer_fetch(&self, fetch: &FetchTopology, from_member: bool) -> Result<Kind> {
         let topology = self.current().ok_or_else(no_cluster)?;
         if fetch
             .cluster
@@ -423,7 +426,10 @@ impl NodeTopology {
                 topology.cluster
             )));
         }
-        Ok(self.reply(fetch.have))
+        match self.unstored.get() {
+            Some(unstored) if !from_member => Ok(self.reply_with(Some(unstored), fetch.have)),
+            _ => Ok(self.reply(fetch.have)),
+        }
     }
 
     async fn fetch_from(&self, address: &str, deadline: Deadline) -> Result<()> {
@@ -716,7 +722,8 @@ impl TopologySource for NodeTopology {
                     return Ok(());
                 }
                 let attempt = deadline.min(self.env.deadline(FETCH_TIMEOUT));
-                if let Err(error) = self.fetch_from(&address, attempt).await {
+                let fetch = Box::pin(self.fetch_from(&address, attempt));
+                if let Err(error) = self.unless_disk_hangs(deadline, fetch).await {
                     last_error = Some(error);
                 }
             }

@@ -477,9 +477,7 @@ impl Paxos {
         let mut batch = Batch::new();
         batch.put(meta_key(name), value);
         let lsn = self.engine.apply(batch)?;
-        self.topology
-            .unless_disk_hangs(self.engine.synced(lsn))
-            .await
+        self.topology.stored_in_time(self.engine.synced(lsn)).await
     }
 }
 

@@ -9,7 +9,7 @@ use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_peers::{TopologySource, no_cluster};
+use ringkeep_peers::no_cluster;
 use ringkeep_ring::{Topology, majority};
 use ringkeep_wire::control::{self, FetchTopology, Kind, TopologyReply};
 use ringkeep_wire::{Request, Response};
@@ -52,10 +52,11 @@ impl NodeTopology {
 
     /// Verifies the topology for a client.
     pub(crate) async fn answer_verify(&self, fetch: &FetchTopology) -> Result<Kind> {
-        if self.current().is_some_and(|own| own.epoch <= fetch.have) {
+        if self.newest().is_some_and(|own| own.epoch <= fetch.have) {
             self.verify(self.env.deadline(self.peer_timeout)).await?;
         }
-        self.answer_fetch(fetch)
+        let from_member = false;
+        self.answer_fetch(fetch, from_member)
     }
 
     /// The first reply with a newer topology. `None` once a majority has answered without one.

@@ -240,9 +240,16 @@ fn a_client_passes_over_a_member_that_stores_nothing() {
             cluster.hang_disk(first, hangs);
             let bucket = BucketSettings::named("later", Replicas::Count(3));
             other.create_bucket(bucket).await.unwrap();
-            env.sleep(SECOND * 10).await;
+            env.sleep(SECOND * 30).await;
             let latest = other.status().await.unwrap();
             assert_eq!(client.store.status().await.unwrap().epoch, latest.epoch);
+            let new_client = cluster.outside_near(1, first).await.unwrap();
+            new_client
+                .store
+                .bucket("later")
+                .put("key", "value")
+                .await
+                .unwrap();
             client.store.drop_bucket("again").await.unwrap();
             client.store.create_bucket(again()).await.unwrap();
             let bucket = other.bucket("again");
@@ -290,5 +297,17 @@ fn the_calls_of_a_node_whose_disk_hangs_end_after_the_members_have_changed() {
                 ended.expect("it ends").expect("other owners take it");
             }
         }
+    });
+}
+
+#[test]
+fn a_member_with_a_slow_disk_leaves() {
+    with_replicas(4, keep_disks, async |app| {
+        let node_id = Some(app.node(0).id());
+        app.set_disk_fault(0, DiskFault::Slow, true);
+        let node = app.node(1);
+        let leave = node.start_task(AdminOperation::Leave { node_id });
+        leave.await.unwrap().wait(Some(SECOND * 120)).await.unwrap();
+        app.check(1).await;
     });
 }
