@@ -106,7 +106,7 @@ impl Coordinator {
         let settings = &context.settings;
         Self {
             writes: Arc::default(),
-            has_written_alone: AtomicBool::new(context.hints.len() > 0),
+            has_written_alone: AtomicBool::new(!context.hints.is_empty()),
             in_flight: InFlightLimit::new(settings),
             queued: ringkeep_base::sync::Mutex::default(),
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
@@ -123,7 +123,7 @@ impl Coordinator {
 
     /// Whether one of its hints may stand for an acknowledged write that no other node has.
     pub(crate) fn has_hints_of_sole_copies(&self) -> bool {
-        self.has_written_alone.load(Ordering::Relaxed) && self.context.hints.len() > 0
+        self.has_written_alone.load(Ordering::Relaxed) && !self.context.hints.is_empty()
     }
 
     /// The role in which this node may coordinate a key: owner, or fallback for a sloppy request. `None` if

@@ -314,9 +314,9 @@ impl Log {
         self.refused.load(Ordering::Acquire) || self.broken.load(Ordering::Acquire)
     }
 
-    /// Whether a sync has been running for this long.
-    pub(super) fn hangs_for(&self, time: Duration) -> bool {
-        self.sync_timer.hangs_for(time)
+    /// Whether a sync has been running for seconds.
+    pub(super) fn is_hanging(&self) -> bool {
+        self.sync_timer.is_hanging()
     }
 
     /// The last appended batch.

@@ -213,7 +213,7 @@ impl Engine for DiskEngine {
     }
 
     fn is_hanging(&self) -> bool {
-        self.shared.log.hangs_for(crate::engine::HANG_TIMEOUT)
+        self.shared.log.is_hanging()
     }
 
     fn set_throttle(&self, throttle: Arc<Throttle>) {

@@ -34,6 +34,8 @@ const SEALED_MAX: usize = 3;
 const LOG_FACTOR: u64 = 2;
 /// How long a writer waits for a flush before it fails with `Overloaded`.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often such a writer checks whether the disk hangs.
+const STALL_STEP: Duration = Duration::from_millis(250);
 /// Log files that may remain after a start. More are flushed, as each slows the next start.
 const SEGMENTS_MAX: usize = 8;
 /// Replayed keys that are sorted at a time.
@@ -315,17 +317,25 @@ impl Shared {
         {
             self.changed.notify_all();
         }
+        let mut stalled = Duration::ZERO;
         while self.is_behind() {
             if let Some(error) = &progress.failure {
                 return Err(error.clone());
             }
             self.check_open()?;
             // Otherwise writers would block all threads of the node in turn, for as long as the disk hangs.
-            let mut is_stalled = self.log.hangs_for(STALL_TIMEOUT);
-            if !is_stalled {
-                (progress, is_stalled) = self.changed.wait_for(progress, STALL_TIMEOUT);
+            if self.log.is_hanging() {
+                let message = "the disk does not answer, and no memtable has room: check the disk";
+                return Err(Error::new(ErrorKind::Overloaded, message));
             }
-            if is_stalled {
+            let is_quiet;
+            (progress, is_quiet) = self.changed.wait_for(progress, STALL_STEP);
+            stalled = if is_quiet {
+                stalled + STALL_STEP
+            } else {
+                Duration::ZERO
+            };
+            if stalled >= STALL_TIMEOUT {
                 let message = format!(
                     "the disk does not keep up: no memtable was flushed for {STALL_TIMEOUT:?}. Write \
                         more slowly, or check the disk"

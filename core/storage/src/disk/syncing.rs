@@ -1,7 +1,9 @@
 //! Measures the running sync of the log, to notice a disk that hangs instead of failing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use crate::engine::HANG_TIMEOUT;
 
 /// When the running sync began.
 #[derive(Debug)]
@@ -35,9 +37,9 @@ impl SyncTimer {
         synced
     }
 
-    /// Whether the running sync has taken this long.
-    pub(super) fn hangs_for(&self, time: Duration) -> bool {
+    /// Whether the running sync takes too long.
+    pub(super) fn is_hanging(&self) -> bool {
         let began = self.began.load(Ordering::Acquire);
-        began > 0 && u128::from(self.now().saturating_sub(began)) >= time.as_millis()
+        began > 0 && u128::from(self.now().saturating_sub(began)) >= HANG_TIMEOUT.as_millis()
     }
 }

@@ -290,9 +290,15 @@ fn a_disk_that_refuses_a_write_counts_as_failing_until_it_takes_one() {
 #[test]
 fn a_disk_counts_as_hanging_while_a_sync_does_not_end() {
     let directory = tempfile::tempdir().unwrap();
-    let settings = settings();
+    let settings = DiskSettings {
+        memtable_bytes: 64 << 10,
+        ..settings()
+    };
     let faults = settings.faults.clone();
     let engine = DiskEngine::open(directory.path(), settings).unwrap();
+    // Creates the files of the metadata, as the start of a node does.
+    put(&engine, 0).unwrap();
+    engine.flush().unwrap();
     let hanging = faults.planted().hanging.lock();
     let lsn = put(&engine, 0).unwrap();
     assert!(!engine.is_hanging());
@@ -300,6 +306,8 @@ fn a_disk_counts_as_hanging_while_a_sync_does_not_end() {
     while !engine.is_hanging() {
         std::thread::yield_now();
     }
+    let refused = (1..100_000).find_map(|number| put(&engine, number).err());
+    assert!(refused.unwrap().message().contains("does not answer"));
     drop(hanging);
     wait(synced).unwrap();
     assert!(!engine.is_hanging());
