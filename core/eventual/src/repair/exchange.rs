@@ -33,6 +33,8 @@ pub(super) const RECORD_BYTES_MIN: usize = 2 << 10;
 const BYTES_PER_TIMEOUT: usize = 256 << 10;
 /// How long a transfer that was too slow is remembered. That outlasts the next attempt.
 const SLOWNESS_LIFETIME: Duration = Duration::from_secs(300);
+/// A member that is up gets this many peer timeouts for a sync. Otherwise, no move to a slow disk would end.
+const SYNC_TIMEOUTS: u32 = 10;
 
 /// Counters of one or more exchanges.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -252,7 +254,23 @@ impl Exchange {
 
     async fn ask_to_sync(&self, peer: NodeNumber) -> Result<Memory> {
         let request = Request::Control(control::encode(Kind::Persist(control::Persist {})));
-        let Response::Control(bytes) = self.call(peer, request).await? else {
+        let Context { env, peers, .. } = &self.context;
+        let deadline = env.deadline(self.peer_timeout * SYNC_TIMEOUTS);
+        let left_out = async {
+            loop {
+                env.sleep(self.peer_timeout).await;
+                if peers.is_left_out(peer) {
+                    let text = format!("n{peer} has not synced its disk");
+                    return Error::new(ErrorKind::Timeout, text);
+                }
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = peers.call(peer, request, deadline) => response?,
+            error = left_out => return Err(error),
+        };
+        let Response::Control(bytes) = response.into_result()? else {
             return Err(control::unexpected_reply("a request to sync its disk"));
         };
         match control::accept_reply(control::decode(&bytes)?)? {

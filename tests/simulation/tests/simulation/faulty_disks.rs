@@ -301,13 +301,15 @@ fn the_calls_of_a_node_whose_disk_hangs_end_after_the_members_have_changed() {
 }
 
 #[test]
-fn a_member_with_a_slow_disk_leaves() {
-    with_replicas(4, keep_disks, async |app| {
-        let node_id = Some(app.node(0).id());
-        app.set_disk_fault(0, DiskFault::Slow, true);
-        let node = app.node(1);
-        let leave = node.start_task(AdminOperation::Leave { node_id });
-        leave.await.unwrap().wait(Some(SECOND * 120)).await.unwrap();
-        app.check(1).await;
-    });
+fn a_slow_disk_stops_no_leave() {
+    for leaver in [0, 2] {
+        with_replicas(4, keep_disks, async |app| {
+            let node_id = Some(app.node(leaver).id());
+            app.set_disk_fault(0, DiskFault::Slow, true);
+            let node = app.node(1);
+            let leave = node.start_task(AdminOperation::Leave { node_id });
+            leave.await.unwrap().wait(Some(SECOND * 300)).await.unwrap();
+            app.check(1).await;
+        });
+    }
 }
