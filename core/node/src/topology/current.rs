@@ -162,6 +162,35 @@ impl NodeTopology {
     /// `InvalidArgument` if it is from another cluster, `VersionMismatch` if it uses a version that this node
     /// does not support, and errors of the engine.
     pub(crate) async fn confirm(&self, topology: Topology, peers: &[Peer]) -> Result<()> {
+        let mut storing = Box::pin(self.store(topology.clone(), peers));
+        tokio::select! {
+            biased;
+            stored = &mut storing => return stored,
+            () = self.disk_hangs_after(self.env.deadline(Duration::ZERO)) => {}
+        }
+        // Requests must not go by the old topology meanwhile.
+        if self.may_route_by(&topology) {
+            self.keep_unstored(topology);
+            peers.iter().for_each(|peer| self.take_peer(peer));
+        }
+        storing.await
+    }
+
+    /// Whether a topology of this node's cluster has this node and others, and only versions that it supports.
+    fn may_route_by(&self, topology: &Topology) -> bool {
+        let is_own = self
+            .current()
+            .is_some_and(|own| own.cluster == topology.cluster);
+        let is_member = self
+            .number()
+            .is_some_and(|me| !topology.membership().is_gone(me));
+        let supported = topology
+            .compatibility()
+            .check_capabilities(self.capabilities);
+        is_own && is_member && topology.members.len() > 1 && supported.is_ok()
+    }
+
+    async fn store(&self, topology: Topology, peers: &[Peer]) -> Result<()> {
         // One at a time: an older topology must not overwrite a newer one on disk. Otherwise an acceptor
         // could restart behind the epochs that it voted on.
         let _turn = self.confirming.lock().await;
@@ -217,11 +246,9 @@ impl NodeTopology {
         let before = self.current.replace(Some(Arc::new(topology)));
         self.is_opening.store(is_opening, Ordering::Release);
         self.standing.is_saving.store(false, Ordering::Release);
-        self.unstored.set(
-            self.unstored
-                .get()
-                .filter(|unstored| self.is_behind(unstored.epoch)),
-        );
+        self.unstored.update(|unstored| {
+            unstored.take_if(|unstored| !self.is_behind(unstored.epoch));
+        });
         // By the previous topology, because members that are gone in this epoch still have to hear of it.
         self.peers.retain(|node| {
             before

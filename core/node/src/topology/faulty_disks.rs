@@ -19,7 +19,7 @@ use ringkeep_storage::Engine;
 /// How often a wait for the disk checks whether it hangs.
 const HANG_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the write of a topology or a vote may take.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the disk of this engine is faulty.
 pub(crate) fn is_faulty(engine: &dyn Engine) -> bool {
@@ -41,14 +41,15 @@ pub(crate) fn unwritable_leaver(member: NodeNumber) -> Error {
 impl NodeTopology {
     /// Gives up a write if the disk hangs for long, as if that had refused it. A slow disk gets its time.
     pub(super) async fn stored_in_time(&self, write: BoxFuture<'_, Result<()>>) -> Result<()> {
-        let hangs_still = self.unstored.get().is_some() && self.engine.is_hanging();
-        let patience = if hangs_still {
-            Duration::ZERO
-        } else {
-            WRITE_TIMEOUT
-        };
-        self.unless_disk_hangs(self.env.deadline(patience), write)
+        self.unless_disk_hangs(self.env.deadline(WRITE_TIMEOUT), write)
             .await
+    }
+
+    /// Waits until the deadline has passed, and the disk hangs.
+    pub(super) async fn disk_hangs_after(&self, deadline: Deadline) {
+        while !(deadline.passed() && self.engine.is_hanging()) {
+            self.env.sleep(HANG_INTERVAL).await;
+        }
     }
 
     /// Gives up a step that may wait for the disk, if that hangs after the deadline.
@@ -57,15 +58,10 @@ impl NodeTopology {
         deadline: Deadline,
         step: BoxFuture<'_, Result<()>>,
     ) -> Result<()> {
-        let hang = async {
-            while !(deadline.passed() && self.engine.is_hanging()) {
-                self.env.sleep(HANG_INTERVAL).await;
-            }
-        };
         tokio::select! {
             biased;
-            () = hang => Err(Error::new(ErrorKind::Io, "the disk does not answer")),
             ended = step => ended,
+            () = self.disk_hangs_after(deadline) => Err(Error::new(ErrorKind::Io, "the disk does not answer")),
         }
     }
 

@@ -29,11 +29,10 @@ impl Unstored {
         }
     }
 
-    /// Only one task at a time may call this.
-    pub(super) fn set(&self, topology: Option<Arc<Topology>>) {
-        let is_set = topology.is_some();
-        *self.topology.lock() = topology;
-        self.is_set.store(is_set, Ordering::Release);
+    pub(super) fn update(&self, change: impl FnOnce(&mut Option<Arc<Topology>>)) {
+        let mut topology = self.topology.lock();
+        change(&mut topology);
+        self.is_set.store(topology.is_some(), Ordering::Release);
     }
 }
 
@@ -76,14 +75,16 @@ impl NodeTopology {
         self.unstored.get().or(stored)
     }
 
-    /// Remembers a topology that the disk has refused.
+    /// Remembers a topology that the disk has refused, or hangs on.
     pub(super) fn keep_unstored(&self, topology: Topology) {
-        if self
-            .newest()
-            .is_some_and(|newest| newest.epoch < topology.epoch)
-        {
-            self.unstored.set(Some(Arc::new(topology)));
-        }
+        self.unstored.update(|unstored| {
+            let is_newer = unstored
+                .as_ref()
+                .is_none_or(|old| old.epoch < topology.epoch);
+            if is_newer && self.is_behind(topology.epoch) {
+                *unstored = Some(Arc::new(topology));
+            }
+        });
     }
 
     /// Whether other members must coordinate scans: the disk has refused a newer topology, or this node has left.

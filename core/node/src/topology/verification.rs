@@ -1,6 +1,8 @@
 //! Verifies the topology with a majority of the voters. Each change of a bucket ends with that, and so does the search
 //! for an unknown one. Two majorities share a voter, so no node denies a change that was acknowledged.
 
+use std::time::Duration;
+
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
@@ -28,7 +30,10 @@ impl NodeTopology {
         let Some(newer) = newer.map_err(|_| silent_voters())? else {
             return Ok(());
         };
-        let taken = self.take_reply(newer).await;
+        let now = self.env.deadline(Duration::ZERO);
+        let taken = self
+            .unless_disk_hangs(now, Box::pin(self.take_reply(newer)))
+            .await;
         // A topology that the disk has refused counts, too.
         if self.newest().is_some_and(|now| now.epoch > known.epoch) {
             return Ok(());

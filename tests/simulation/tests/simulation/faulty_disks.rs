@@ -240,7 +240,7 @@ fn a_client_passes_over_a_member_that_stores_nothing() {
             cluster.hang_disk(first, hangs);
             let bucket = BucketSettings::named("later", Replicas::Count(3));
             other.create_bucket(bucket).await.unwrap();
-            env.sleep(SECOND * 30).await;
+            env.sleep(SECOND * 5).await;
             let latest = other.status().await.unwrap();
             assert_eq!(client.store.status().await.unwrap().epoch, latest.epoch);
             let new_client = cluster.outside_near(1, first).await.unwrap();
