@@ -26,6 +26,8 @@ pub const BATCH_BYTES_MAX: usize = 256 << 20;
 const JOINED_BYTES: usize = 112;
 /// A disk hangs if a sync takes this long. A node can do without its disk for a little longer (`clock_lease_ms`).
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the duration of a sync is taken for that of the next one.
+pub const SYNC_TIME_TTL: Duration = Duration::from_secs(5);
 
 /// Log sequence number of a batch. Each batch increments it by one; 0 is before the first batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -466,6 +468,12 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// Whether the disk hangs: a sync has been running for `HANG_TIMEOUT`. It may still succeed.
     fn is_hanging(&self) -> bool {
         false
+    }
+
+    /// How long syncs take now: the longer of the running one, and the last one if it wrote little and ended
+    /// within `SYNC_TIME_TTL`.
+    fn sync_time(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// The error of the disk that keeps a check or a repair of the tables from ending. It names the file. Meanwhile,

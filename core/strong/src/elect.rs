@@ -205,7 +205,8 @@ impl Elections {
     }
 
     /// Sends a ballot to the other owners: a trial that only reads their state, or a request for
-    /// votes if `term` is set. Waits for all healthy owners, for at most `VOTE_TIMEOUT`.
+    /// votes if `term` is set. Waits for all healthy owners, for at most `VOTE_TIMEOUT`. A vote has to reach the
+    /// voter's disk, so those that a candidate cannot do without get longer.
     pub(crate) async fn poll(
         &self,
         shard: &Shard,
@@ -260,7 +261,14 @@ impl Elections {
             poll.votes.insert(self.deps.number, own);
         }
         let others = owners.iter().filter(|node| **node != self.deps.number);
-        let limit = deadline.min(self.deps.env.deadline(VOTE_TIMEOUT));
+        let patience = deadline.min(self.deps.env.deadline(VOTE_TIMEOUT));
+        let limit = if trial {
+            patience
+        } else {
+            // The sync of a vote may have to wait for another one.
+            let syncs = VOTE_TIMEOUT.max(self.replicas.limits.peer_timeout * 2);
+            deadline.min(self.deps.env.deadline(syncs))
+        };
         // Other nodes may not reach a leader that this node finds over an inbound connection, so use those last.
         let is_cut_off = !self.replicas.reaches_majority(shard.id, topology);
         let ask = |node: NodeNumber| async move {
@@ -274,7 +282,15 @@ impl Elections {
             (node, answer)
         };
         let mut asked: FuturesUnordered<_> = others.copied().map(ask).collect();
-        while let Some((node, answer)) = asked.next().await {
+        loop {
+            let next = if trial || poll.votes.len() < *needed {
+                asked.next().await
+            } else {
+                patience.limit(asked.next()).await.unwrap_or_default()
+            };
+            let Some((node, answer)) = next else {
+                break;
+            };
             match answer {
                 Ok(Response::Vote(vote)) => {
                     poll.votes.insert(node, vote);

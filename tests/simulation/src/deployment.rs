@@ -43,8 +43,8 @@ pub enum DiskFault {
     Failed,
     /// No fsync ends.
     Hanging,
-    /// Each fsync takes so long that the disk seems to hang for a moment.
-    Slow,
+    /// Each fsync takes this many milliseconds.
+    Slow(u64),
     /// It cannot read a table.
     Unreadable,
 }
@@ -394,10 +394,10 @@ impl Deployment {
     pub fn set_disk_fault(&self, replica: u32, fault: DiskFault, is_on: bool) {
         self.with(replica, |one| match fault {
             DiskFault::Failed => one.disk.set_failing(is_on),
-            DiskFault::Slow => one
+            DiskFault::Slow(ms) => one
                 .faults
                 .sync_ms
-                .store(4_500 * u64::from(is_on), Ordering::Relaxed),
+                .store(ms * u64::from(is_on), Ordering::Relaxed),
             DiskFault::Hanging => one.faults.hangs.store(is_on, Ordering::Relaxed),
             DiskFault::Unreadable => one.faults.is_unreadable.store(is_on, Ordering::Relaxed),
         });

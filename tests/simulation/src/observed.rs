@@ -17,13 +17,14 @@ use ringkeep_base::settings::Durability;
 use ringkeep_causality::{Clock, Collect, collectable, decode};
 use ringkeep_ring::Topology;
 use ringkeep_storage::TableWriter;
-use ringkeep_storage::engine::{HANG_TIMEOUT, Lost, Older};
+use ringkeep_storage::engine::{HANG_TIMEOUT, Lost, Older, SYNC_TIME_TTL};
 use ringkeep_storage::key::Bounds;
 use ringkeep_storage::key::{DATA, meta_key, split_data_key};
 use ringkeep_storage::{
     Batch, Cached, Engine, EngineStats, Lsn, MemoryEngine, Opening, Operation, ScanPage,
 };
 use ringkeep_wire::control::decode_topology;
+use tokio::time::Instant;
 
 use crate::damage::Damage;
 
@@ -104,6 +105,8 @@ pub struct Observed {
     faults: Arc<DiskFaults>,
     /// Whether an fsync has been running for `HANG_TIMEOUT`.
     hangs: AtomicBool,
+    /// When a slow fsync was last seen running, and for how long it had run.
+    slow_sync: Mutex<Option<(Instant, Duration)>>,
     /// The sizes of the batches that may not be synced yet.
     unsynced: Mutex<BTreeMap<Lsn, u64>>,
     listener: Option<Arc<dyn Listener>>,
@@ -123,9 +126,20 @@ impl Observed {
             damage,
             faults,
             hangs: AtomicBool::new(false),
+            slow_sync: Mutex::default(),
             unsynced: Mutex::default(),
             listener,
         }
+    }
+
+    /// Notes how long an fsync has run. Unlike those of a real log, several can run at once.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the runtime of a run has simulated time"
+    )]
+    fn note_sync(&self, passed: Duration) {
+        let longest = passed.max(self.sync_time());
+        *self.slow_sync.lock() = Some((Instant::now(), longest));
     }
 
     /// The bytes that a sync up to this batch has to write.
@@ -243,6 +257,7 @@ impl Engine for Observed {
                 )]
                 tokio::time::sleep(step).await;
                 passed += step;
+                self.note_sync(passed);
                 self.hangs
                     .fetch_or(passed >= HANG_TIMEOUT, Ordering::Relaxed);
             }
@@ -254,6 +269,14 @@ impl Engine for Observed {
     fn is_hanging(&self) -> bool {
         // The callers that noticed it may have given up before the disk answered again.
         self.hangs.load(Ordering::Relaxed) && self.faults.sync_takes(0) >= HANG_TIMEOUT
+    }
+
+    fn sync_time(&self) -> Duration {
+        let took = match *self.slow_sync.lock() {
+            Some((seen, took)) if seen.elapsed() < SYNC_TIME_TTL || self.is_hanging() => took,
+            _ => Duration::ZERO,
+        };
+        took.min(self.faults.sync_takes(0))
     }
 
     fn read_failure(&self) -> Option<Error> {

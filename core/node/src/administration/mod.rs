@@ -122,7 +122,7 @@ impl Administration {
     /// Makes a change, and waits until most voters have it. Verify the topology before: under an old one, the change
     /// may seem to be in effect already.
     async fn change(&self, change: &TopologyChange, deadline: Deadline) -> Result<()> {
-        self.topology.check_stores()?;
+        self.topology.check_stores().await?;
         self.agreement.propose(change, deadline).await?;
         let verified = self.topology.verify(deadline).await;
         verified.map_err(|error| error.maybe_applied_if(true))
@@ -178,7 +178,7 @@ impl Administration {
             self.await_opening(deadline).await?;
         }
         if self.needs_own_disk(&operation) {
-            self.topology.check_stores()?;
+            self.topology.check_stores().await?;
         }
         let work = match operation {
             AdminOperation::CreateBucket(settings) => {

@@ -43,6 +43,8 @@ const MEMORY_FULL: &str =
 const DISK_FAILING: &str =
     "the disk has failed: this node stores no more data. Check the disk, then restart the node";
 const DISK_HANGING: &str = "the disk does not answer: other nodes take over the writes of this one, if there are any. Check the disk";
+const DISK_SLOW: &str = "the disk is too slow: a sync takes longer than other members wait for it. Check the disk, or \
+    raise timeouts.peer_ms on all members";
 /// The start of the problem of a member whose disk fails to read.
 const DISK_UNREADABLE: &str = "the disk fails to read a table";
 /// The end of the problem of a faulty disk that may have the only copy of some writes.
@@ -67,9 +69,11 @@ pub(crate) fn is_disk_unwritable(problem: &str) -> bool {
     problem.starts_with(DISK_FAILING) || problem.starts_with(DISK_HANGING)
 }
 
-/// Whether the disk of a member with this problem has failed, hangs, or cannot read a table.
+/// Whether the disk of a member with this problem has failed, hangs, is too slow, or cannot read a table.
 pub(crate) fn is_disk_fault(problem: &str) -> bool {
-    is_disk_unwritable(problem) || problem.starts_with(DISK_UNREADABLE)
+    is_disk_unwritable(problem)
+        || problem.starts_with(DISK_SLOW)
+        || problem.starts_with(DISK_UNREADABLE)
 }
 
 /// Whether a member with this problem has a faulty disk, which may have the only copy of some writes.
@@ -86,7 +90,7 @@ pub(crate) enum ProblemKind {
     MemoryLow,
     /// The disk failed to store data.
     DiskFailing,
-    /// The disk has not answered for seconds.
+    /// The disk has not answered for seconds, or answers too late for the other members.
     DiskHanging,
     /// The system clock differs from the other members' clocks.
     ClockWrong,
@@ -252,6 +256,8 @@ impl ProblemMonitor {
             found.insert(ProblemKind::DiskFailing, DISK_FAILING.to_owned());
         } else if self.engine.is_hanging() {
             found.insert(ProblemKind::DiskHanging, DISK_HANGING.to_owned());
+        } else if self.topology.is_disk_too_slow() {
+            found.insert(ProblemKind::DiskHanging, DISK_SLOW.to_owned());
         }
         if let Some(text) = self.clock.problem() {
             found.insert(ProblemKind::ClockWrong, text);

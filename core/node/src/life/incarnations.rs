@@ -165,17 +165,21 @@ impl Incarnations {
     /// Keeps a node with a faulty disk out of the cluster, which would only replace it again.
     async fn await_sound_disk(&self) {
         let disk = self.disk();
-        if is_faulty(disk.as_ref()) {
+        let env = &self.host.env;
+        let peer_timeout = Duration::from_millis(self.current().settings.timeouts.peer_ms);
+        if is_faulty(disk.as_ref(), peer_timeout) {
             notice::error(
                 "this node serves nothing until its disk works again, and keeps its directory: check the disk, then \
                 restart the process, or replace it",
             );
         }
-        while is_faulty(disk.as_ref()) && !self.closed.load(Ordering::Acquire) {
-            self.host.env.sleep(RETRY_PAUSE).await;
-            if disk.stats().is_failing {
-                // Only a write shows whether the disk takes writes again.
-                let _refused = disk.apply(Batch::new());
+        while is_faulty(disk.as_ref(), peer_timeout) && !self.closed.load(Ordering::Acquire) {
+            env.sleep(RETRY_PAUSE).await;
+            // Only a write shows whether the disk takes writes again, and how fast.
+            if !disk.is_hanging()
+                && let Ok(lsn) = disk.apply(Batch::new())
+            {
+                let _synced = env.deadline(peer_timeout).limit(disk.synced(lsn)).await;
             }
         }
     }

@@ -133,6 +133,7 @@ async fn answer_status(core: &NodeCore, status: control::AskStatus) -> Result<Ki
     let checked = if status.ready {
         core.health.check_started(readiness).await
     } else {
+        core.topology.await_stored().await;
         core.topology.check_follows()?;
         Ok(())
     };

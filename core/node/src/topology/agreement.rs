@@ -41,7 +41,7 @@ pub(crate) struct Agreement {
     settings: Arc<Settings>,
     engine: Arc<dyn Engine>,
     pub(super) peers: Arc<Peers>,
-    topology: Arc<NodeTopology>,
+    pub(super) topology: Arc<NodeTopology>,
     serving: Arc<OnceLock<Serving>>,
     paxos: Arc<Paxos>,
     /// Lets one change at a time be proposed.
@@ -183,6 +183,7 @@ impl Agreement {
                     // to later attempts.
                     maybe_applied |= error.maybe_applied();
                     if deadline.remaining() <= PAUSE * 4 {
+                        let error = self.blame_disks(&topology, error);
                         return Err(error.maybe_applied_if(maybe_applied));
                     }
                 }
@@ -470,8 +471,12 @@ impl Agreement {
 
     /// Applies the patch of an announcement. `None` if this node has another topology than its sender had.
     async fn patched(&self, learn: &control::Learn) -> Result<Option<Topology>> {
-        // The previous topology may still wait for the disk.
-        drop(self.topology.confirming.lock().await);
+        // The previous topology may still wait for the disk. If that is slow, the sender sends the whole one.
+        tokio::select! {
+            biased;
+            turn = self.topology.confirming.lock() => drop(turn),
+            () = self.topology.disk_stalls() => {}
+        }
         let old = self
             .topology
             .current()

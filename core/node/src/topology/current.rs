@@ -78,8 +78,8 @@ pub(crate) struct NodeTopology {
     unheard_of: Mutex<Option<(Epoch, Deadline)>>,
     /// Lets one request at a time search for a newer epoch.
     catching_up: tokio::sync::Mutex<()>,
-    /// Whether a background task of `hear` runs.
-    fetching: AtomicBool,
+    /// The epoch of the latest background task of `hear`, while that runs.
+    fetching: Mutex<Option<Epoch>>,
     /// `Topology::opening`, which each request checks.
     is_opening: AtomicBool,
     /// This node's number, once it is a member.
@@ -149,7 +149,7 @@ impl NodeTopology {
             disbelieved: Mutex::default(),
             unheard_of: Mutex::default(),
             catching_up: tokio::sync::Mutex::default(),
-            fetching: AtomicBool::new(false),
+            fetching: Mutex::default(),
             number: OnceLock::new(),
             serving: Arc::downgrade(&context.serving),
             confirming: tokio::sync::Mutex::default(),
@@ -166,7 +166,7 @@ impl NodeTopology {
         tokio::select! {
             biased;
             stored = &mut storing => return stored,
-            () = self.disk_hangs_after(self.env.deadline(Duration::ZERO)) => {}
+            () = self.disk_stalls() => {}
         }
         // Requests must not go by the old topology meanwhile.
         if self.may_route_by(&topology) {
@@ -532,7 +532,7 @@ impl NodeTopology {
                 .get(&from)
                 .is_some_and(|(claimed, until)| *claimed == epoch && !until.passed())
         });
-        if !newer || disbelieved || self.fetching.swap(true, Ordering::AcqRel) {
+        if !newer || disbelieved || !self.begin_fetch(epoch) {
             return;
         }
         let topology = Arc::clone(self);
@@ -546,7 +546,7 @@ impl NodeTopology {
             }
             // No member that has it may be reachable. The next gossip tries again.
             let _fetched = topology.refresh(epoch, deadline).await;
-            topology.fetching.store(false, Ordering::Release);
+            topology.fetching.lock().take_if(|own| *own == epoch);
             let behind = topology
                 .newest()
                 .is_none_or(|current| current.epoch < epoch);
@@ -564,6 +564,18 @@ impl NodeTopology {
             }
             let _activated = topology.activate().await;
         });
+    }
+
+    /// Lets `hear` fetch one epoch at a time. A fetch that only waits for the disk holds up no later epoch.
+    fn begin_fetch(&self, epoch: Epoch) -> bool {
+        let unstored = self.unstored.get().map(|unstored| unstored.epoch);
+        let mut fetching = self.fetching.lock();
+        let is_next = |busy| unstored.is_some_and(|known| busy <= known && known < epoch);
+        let may_begin = fetching.is_none_or(is_next);
+        if may_begin {
+            *fetching = Some(epoch);
+        }
+        may_begin
     }
 
     /// Fetches the topology that a request was made under before the request is served. If that fails, the

@@ -1,6 +1,6 @@
-//! The members that run on a faulty disk: one that has failed, hangs, or cannot read a table. They answer, but cannot
-//! follow a move. So moves and turnovers take them for silent. Both are safe whichever messages are lost, and give up
-//! no data. A claim does give up data, so it never names such a member: its disk may recover.
+//! The members that run on a faulty disk: one that has failed, hangs, is too slow, or cannot read a table. They answer,
+//! but cannot follow a move. So moves and turnovers take them for silent. Both are safe whichever messages are lost, and
+//! give up no data. A claim does give up data, so it never names such a member: its disk may recover.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,12 +18,14 @@ use ringkeep_storage::Engine;
 
 /// How often a wait for the disk checks whether it hangs.
 const HANG_INTERVAL: Duration = Duration::from_millis(250);
+/// A node whose syncs take this long routes by a new topology before it has stored it.
+const STALL_TIME: Duration = Duration::from_millis(200);
 /// How long the write of a topology or a vote may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether the disk of this engine is faulty.
-pub(crate) fn is_faulty(engine: &dyn Engine) -> bool {
-    is_unwritable(engine) || engine.read_failure().is_some()
+/// Whether the disk of this engine is faulty, for members that wait `peer_timeout` for an answer.
+pub(crate) fn is_faulty(engine: &dyn Engine, peer_timeout: Duration) -> bool {
+    is_unwritable(engine) || engine.sync_time() >= peer_timeout || engine.read_failure().is_some()
 }
 
 fn is_unwritable(engine: &dyn Engine) -> bool {
@@ -45,8 +47,25 @@ impl NodeTopology {
             .await
     }
 
+    /// Whether this node's syncs take longer than the other members wait, if there are any.
+    pub(crate) fn is_disk_too_slow(&self) -> bool {
+        self.engine.sync_time() >= self.peer_timeout && self.has_others()
+    }
+
+    fn has_others(&self) -> bool {
+        self.current()
+            .is_some_and(|topology| topology.members.len() > 1)
+    }
+
+    /// Waits until syncs take `STALL_TIME`.
+    pub(super) async fn disk_stalls(&self) {
+        while self.engine.sync_time() < STALL_TIME {
+            self.env.sleep(HANG_INTERVAL).await;
+        }
+    }
+
     /// Waits until the deadline has passed, and the disk hangs.
-    pub(super) async fn disk_hangs_after(&self, deadline: Deadline) {
+    async fn disk_hangs_after(&self, deadline: Deadline) {
         while !(deadline.passed() && self.engine.is_hanging()) {
             self.env.sleep(HANG_INTERVAL).await;
         }
@@ -79,13 +98,14 @@ impl NodeTopology {
     pub(crate) fn faulty_disks(&self) -> BTreeSet<NodeNumber> {
         let mut faulty = self.members_with(is_disk_fault);
         faulty.retain(|node| !self.peers.is_down(*node));
-        if is_faulty(self.engine.as_ref()) {
+        let engine = self.engine.as_ref();
+        if is_unwritable(engine) || self.is_disk_too_slow() || engine.read_failure().is_some() {
             faulty.extend(self.number());
         }
         faulty
     }
 
-    /// Like `faulty_disks`, without those that only fail to read.
+    /// Like `faulty_disks`, without those that are only slow, or fail to read.
     pub(crate) fn unwritable_disks(&self) -> BTreeSet<NodeNumber> {
         let mut unwritable = self.members_with(is_disk_unwritable);
         unwritable.retain(|node| !self.peers.is_down(*node));
@@ -95,13 +115,21 @@ impl NodeTopology {
         unwritable
     }
 
+    /// Gives a disk that works some time to store the topology by which this node routes.
+    pub(crate) async fn await_stored(&self) {
+        if self.unstored.get().is_some() && !is_faulty(self.engine.as_ref(), self.peer_timeout) {
+            let deadline = self.env.deadline(self.peer_timeout);
+            let _stored = deadline.limit(self.confirming.lock()).await;
+        }
+    }
+
     /// Checks that this node's disk has not kept it from following the cluster.
     ///
     /// # Errors
     /// `QuorumUnavailable`, which sends a client to another member.
     pub(crate) fn check_follows(&self) -> Result<()> {
         if self.unstored.get().is_some() {
-            let text = "this member is outdated, because its disk cannot store the latest topology: ask another one";
+            let text = "this member is outdated, because its disk has not stored the latest topology: ask another one";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         Ok(())
@@ -111,11 +139,9 @@ impl NodeTopology {
     ///
     /// # Errors
     /// `QuorumUnavailable`, which sends a client to another member.
-    pub(crate) fn check_stores(&self) -> Result<()> {
-        let has_others = self
-            .current()
-            .is_some_and(|topology| topology.members.len() > 1);
-        if has_others && is_unwritable(self.engine.as_ref()) {
+    pub(crate) async fn check_stores(&self) -> Result<()> {
+        self.await_stored().await;
+        if self.has_others() && is_unwritable(self.engine.as_ref()) {
             let text = "the disk of this member has failed or hangs: ask another one";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
@@ -145,6 +171,20 @@ impl NodeTopology {
 }
 
 impl Agreement {
+    /// Names a voter with a faulty disk in the error of a vote, whose advice is meant for missing voters.
+    pub(super) fn blame_disks(&self, topology: &Topology, error: Error) -> Error {
+        let faulty = self.topology.faulty_disks();
+        match topology.voters.iter().find(|voter| faulty.contains(voter)) {
+            Some(voter) if error.kind() == ErrorKind::QuorumUnavailable => {
+                let text = format!(
+                    "too few voters agreed in time, and the disk of n{voter} is faulty or too slow: see \"ringkeep status\""
+                );
+                Error::new(error.kind(), text)
+            }
+            _ => error,
+        }
+    }
+
     /// Like `reach`, as if the silenced members were down, and all others had missed them.
     pub(crate) async fn reach_working(
         &self,

@@ -12,7 +12,7 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 
-/// A topology that the disk has refused, if it is newer than the current one.
+/// A topology that the disk has refused or is slow to store, if it is newer than the current one.
 #[derive(Debug, Default)]
 pub(super) struct Unstored {
     /// Lets requests skip the lock while `topology` is `None`.
@@ -75,7 +75,7 @@ impl NodeTopology {
         self.unstored.get().or(stored)
     }
 
-    /// Remembers a topology that the disk has refused, or hangs on.
+    /// Remembers a topology that the disk has refused, or is slow to store.
     pub(super) fn keep_unstored(&self, topology: Topology) {
         self.unstored.update(|unstored| {
             let is_newer = unstored

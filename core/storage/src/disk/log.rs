@@ -50,6 +50,8 @@ struct Writer {
     buffer: Vec<u8>,
     /// The files of the last finished segments, which still need an fdatasync.
     unsynced: Vec<Arc<LogFile>>,
+    /// The bytes that were written since the last sync began.
+    unsynced_bytes: usize,
     /// Whether the directory needs an fsync, because a file was created.
     has_new_file: bool,
     metadata: MetadataFiles,
@@ -106,6 +108,7 @@ impl Log {
             next_number,
             buffer: Vec::new(),
             unsynced: Vec::new(),
+            unsynced_bytes: 0,
             has_new_file: false,
             metadata,
             directory: Some(Arc::new(opened)),
@@ -193,6 +196,7 @@ impl Log {
         current
             .append(&writer.buffer)
             .map_err(|error| self.error(&current.segment, error))?;
+        writer.unsynced_bytes = writer.unsynced_bytes.saturating_add(writer.buffer.len());
         writer.buffer.clear();
         // Do not keep a buffer of many megabytes after one large batch.
         if writer.buffer.capacity() > 1 << 20 {
@@ -319,6 +323,11 @@ impl Log {
         self.sync_timer.is_hanging()
     }
 
+    /// See `Engine::sync_time`.
+    pub(super) fn sync_time(&self) -> Duration {
+        self.sync_timer.sync_time()
+    }
+
     /// The last appended batch.
     pub(super) fn applied(&self) -> Lsn {
         Lsn(self.applied.load(Ordering::Acquire))
@@ -424,7 +433,7 @@ impl Log {
         if let Some(error) = self.failure() {
             return Err(error);
         }
-        let (target, files, directory) = {
+        let (target, files, directory, bytes) = {
             let mut writer = self.writer.lock();
             self.empty_buffer(&mut writer)
                 .inspect_err(|error| self.abandon(error))?;
@@ -442,10 +451,11 @@ impl Log {
                 writer.has_new_file = false;
                 directory = writer.directory.clone();
             }
-            (target, files, directory)
+            let bytes = std::mem::take(&mut writer.unsynced_bytes);
+            (target, files, directory, bytes)
         };
         if self.synced() < target || directory.is_some() {
-            let synced = self.sync_timer.timed(|| {
+            let synced = self.sync_timer.timed(bytes, || {
                 for file in &files {
                     file.sync_data()?;
                 }

@@ -216,6 +216,10 @@ impl Engine for DiskEngine {
         self.shared.log.is_hanging()
     }
 
+    fn sync_time(&self) -> Duration {
+        self.shared.log.sync_time()
+    }
+
     fn set_throttle(&self, throttle: Arc<Throttle>) {
         self.shared.set_throttle(Some(throttle));
     }

@@ -1,12 +1,13 @@
-//! A member keeps running on a disk that has failed, hangs, or cannot read a table.
+//! A member keeps running on a disk that has failed, hangs, is slow, or cannot read a table.
 
 use std::time::Duration;
 
-use ringkeep::{AdminOperation, BucketSettings, Replicas};
+use ringkeep::{AdminOperation, BucketSettings, Consistency, Replicas};
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::deployment::{Deployment, DiskFault, EVENTUAL};
+use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::notices;
 
 use crate::archive::keep_disks;
@@ -15,6 +16,7 @@ use crate::seeds::{on_all_threads, seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
 const FAULTS: [DiskFault; 3] = [DiskFault::Failed, DiskFault::Hanging, DiskFault::Unreadable];
+const TOO_SLOW: DiskFault = DiskFault::Slow(4_500);
 
 fn is_member(app: &Deployment, replica: u32, id: &str) -> bool {
     let topology = app.node(replica).topology().unwrap();
@@ -57,7 +59,7 @@ fn a_rollout_replaces_a_member_with_a_faulty_disk() {
 
 #[test]
 fn a_member_hands_over_beside_a_faulty_disk() {
-    for fault in FAULTS {
+    for fault in FAULTS.into_iter().chain([TOO_SLOW]) {
         with_replicas(
             3,
             |_| {},
@@ -116,7 +118,7 @@ fn nobody_is_given_up_while_a_faulty_disk_may_have_the_only_copy() {
 
 #[test]
 fn a_fault_of_all_disks_removes_nobody() {
-    for fault in FAULTS {
+    for fault in FAULTS.into_iter().chain([TOO_SLOW]) {
         with_replicas(
             4,
             |_| {},
@@ -190,7 +192,7 @@ fn a_kept_disk_leaves_beside_a_faulty_one() {
 
 #[test]
 fn a_faulty_disk_is_replaced_among_five_without_a_new_replica() {
-    for fault in FAULTS {
+    for fault in FAULTS.into_iter().chain([TOO_SLOW]) {
         with_replicas(
             5,
             |_| {},
@@ -302,14 +304,88 @@ fn the_calls_of_a_node_whose_disk_hangs_end_after_the_members_have_changed() {
 
 #[test]
 fn a_slow_disk_stops_no_leave() {
-    for leaver in [0, 2] {
+    for (leaver, ms) in [(0, 4_500), (2, 1_500), (2, 4_500), (2, 12_000)] {
         with_replicas(4, keep_disks, async |app| {
             let node_id = Some(app.node(leaver).id());
-            app.set_disk_fault(0, DiskFault::Slow, true);
+            app.set_disk_fault(0, DiskFault::Slow(ms), true);
             let node = app.node(1);
             let leave = node.start_task(AdminOperation::Leave { node_id });
             leave.await.unwrap().wait(Some(SECOND * 300)).await.unwrap();
             app.check(1).await;
+        });
+    }
+}
+
+#[test]
+fn slow_disks_elect_the_successors_of_a_dead_leader() {
+    World::run(Plan::new(1, 3, Durability::Interval), async |world| {
+        let World { cluster, env, .. } = &world;
+        world.start().await.unwrap();
+        let node = cluster.node(1);
+        let bucket = BucketSettings::named("strong", Replicas::Count(3));
+        node.create_bucket(bucket).await.unwrap();
+        let bucket = node.bucket("strong");
+        for key in 0..20 {
+            bucket.put(key.to_string(), "value").await.unwrap();
+        }
+        cluster.slow_syncs(900);
+        cluster.apply(&Fault::Kill { node: 0 });
+        env.sleep(SECOND * 20).await;
+        for key in 0..20 {
+            assert!(bucket.get(key.to_string()).await.unwrap().is_some());
+        }
+    });
+}
+
+#[test]
+fn a_join_ends_although_all_disks_are_slow() {
+    with_replicas(3, keep_disks, async |app| {
+        let new = app.create();
+        for replica in 0..=new {
+            app.set_disk_fault(replica, DiskFault::Slow(900), true);
+        }
+        app.start(new).await;
+        app.env.sleep(SECOND * 180).await;
+        let status = app.node(new).status().await.unwrap();
+        assert_eq!(status.members.len(), 4, "{status:?}");
+        assert_eq!(status.partitions_moving, 0, "{status:?}");
+        app.check(new).await;
+    });
+}
+
+#[test]
+fn disks_that_are_too_slow_for_a_vote_are_named() {
+    with_replicas(3, keep_disks, async |app| {
+        for replica in [1, 2] {
+            app.set_disk_fault(replica, DiskFault::Slow(2_500), true);
+        }
+        app.env.sleep(SECOND * 20).await;
+        assert_status(app, 0, "unavailable", "the disk is too slow").await;
+        let bucket = BucketSettings::named("later", Replicas::Count(3));
+        let refused = app.node(0).create_bucket(bucket).await.unwrap_err();
+        assert!(refused.message().contains("too slow"), "{refused}");
+    });
+}
+
+#[test]
+fn a_member_with_a_slow_disk_follows_each_change_of_the_buckets() {
+    for fault in [DiskFault::Slow(1_500), TOO_SLOW, DiskFault::Hanging] {
+        with_replicas(3, keep_disks, async |app| {
+            let (slow, other) = (app.node(0), app.node(1));
+            let names = ["first", "second", "third"];
+            for name in names {
+                let bucket = BucketSettings::eventual(name, Replicas::Count(3));
+                other.create_bucket(bucket).await.unwrap();
+            }
+            app.env.sleep(SECOND).await;
+            app.set_disk_fault(0, fault, true);
+            for name in names {
+                other.drop_bucket(name).await.unwrap();
+                app.env.sleep(SECOND / 2).await;
+                let bucket = slow.bucket(name);
+                let put = bucket.put("key", "value").consistency(Consistency::One);
+                assert!(put.await.is_err(), "{fault:?}: {name}");
+            }
         });
     }
 }
