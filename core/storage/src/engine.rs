@@ -29,6 +29,15 @@ pub const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the duration of a sync is taken for that of the next one.
 pub const SYNC_TIME_TTL: Duration = Duration::from_secs(5);
 
+/// How long the syncs of a disk take.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SyncTimes {
+    /// The running one so far.
+    pub running: Duration,
+    /// The shorter of the last two, if they wrote little, and the last one ended within `SYNC_TIME_TTL`.
+    pub usual: Duration,
+}
+
 /// Log sequence number of a batch. Each batch increments it by one; 0 is before the first batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Lsn(pub u64);
@@ -470,10 +479,9 @@ pub trait Engine: Send + Sync + fmt::Debug {
         false
     }
 
-    /// How long syncs take now: the longer of the running one, and the last one if it wrote little and ended
-    /// within `SYNC_TIME_TTL`.
-    fn sync_time(&self) -> Duration {
-        Duration::ZERO
+    /// How long syncs take now.
+    fn sync_times(&self) -> SyncTimes {
+        SyncTimes::default()
     }
 
     /// The error of the disk that keeps a check or a repair of the tables from ending. It names the file. Meanwhile,

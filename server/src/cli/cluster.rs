@@ -20,10 +20,14 @@ pub(super) async fn status(client: Client, out: Output) -> Outcome {
     if status.available {
         return Ok(());
     }
-    let text = format!(
-        "{} of {} partitions have a quorum",
-        status.partitions_available, status.partitions
-    );
+    let text = if status.partitions_available < status.partitions {
+        format!(
+            "{} of {} partitions have a quorum",
+            status.partitions_available, status.partitions
+        )
+    } else {
+        "some partitions have a quorum only with a faulty disk".to_owned()
+    };
     Err(Failure::Store(ringkeep::Error::new(
         ringkeep::ErrorKind::QuorumUnavailable,
         text,

@@ -17,7 +17,7 @@ use ringkeep_base::settings::Durability;
 use ringkeep_causality::{Clock, Collect, collectable, decode};
 use ringkeep_ring::Topology;
 use ringkeep_storage::TableWriter;
-use ringkeep_storage::engine::{HANG_TIMEOUT, Lost, Older, SYNC_TIME_TTL};
+use ringkeep_storage::engine::{HANG_TIMEOUT, Lost, Older, SYNC_TIME_TTL, SyncTimes};
 use ringkeep_storage::key::Bounds;
 use ringkeep_storage::key::{DATA, meta_key, split_data_key};
 use ringkeep_storage::{
@@ -138,7 +138,7 @@ impl Observed {
         reason = "the runtime of a run has simulated time"
     )]
     fn note_sync(&self, passed: Duration) {
-        let longest = passed.max(self.sync_time());
+        let longest = passed.max(self.sync_times().usual);
         *self.slow_sync.lock() = Some((Instant::now(), longest));
     }
 
@@ -271,12 +271,14 @@ impl Engine for Observed {
         self.hangs.load(Ordering::Relaxed) && self.faults.sync_takes(0) >= HANG_TIMEOUT
     }
 
-    fn sync_time(&self) -> Duration {
+    fn sync_times(&self) -> SyncTimes {
         let took = match *self.slow_sync.lock() {
             Some((seen, took)) if seen.elapsed() < SYNC_TIME_TTL || self.is_hanging() => took,
             _ => Duration::ZERO,
         };
-        took.min(self.faults.sync_takes(0))
+        let running = took.min(self.faults.sync_takes(0));
+        let usual = running;
+        SyncTimes { running, usual }
     }
 
     fn read_failure(&self) -> Option<Error> {

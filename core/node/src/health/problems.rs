@@ -43,8 +43,8 @@ const MEMORY_FULL: &str =
 const DISK_FAILING: &str =
     "the disk has failed: this node stores no more data. Check the disk, then restart the node";
 const DISK_HANGING: &str = "the disk does not answer: other nodes take over the writes of this one, if there are any. Check the disk";
-const DISK_SLOW: &str = "the disk is too slow: a sync takes longer than other members wait for it. Check the disk, or \
-    raise timeouts.peer_ms on all members";
+const DISK_SLOW: &str = "the disk is too slow: the other members cannot wait for its syncs. Check the disk, or \
+    raise timeouts.peer_ms and timeout_ms on all members";
 /// The start of the problem of a member whose disk fails to read.
 const DISK_UNREADABLE: &str = "the disk fails to read a table";
 /// The end of the problem of a faulty disk that may have the only copy of some writes.

@@ -19,7 +19,6 @@ use ringkeep_engines::PAGE_ITEMS_MAX;
 use ringkeep_engines::bucket_for;
 use ringkeep_eventual::Eventual;
 use ringkeep_eventual::replica::CopyRole;
-use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, WriteRequest,
     Written,
@@ -150,11 +149,7 @@ pub(crate) async fn write_anywhere(
     let serving = core.serving()?;
     if !core.topology.sealed() {
         // Before there is data, seal the topology. From then on, partitions change owners only by moves.
-        Box::pin(
-            core.agreement
-                .propose(&TopologyChange::Seal, request.deadline),
-        )
-        .await?;
+        Box::pin(core.agreement.seal(request.deadline)).await?;
     }
     let Eventual {
         coordinator,

@@ -11,7 +11,6 @@ use crate::lifecycle::Serving;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
-use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, ScanRequest, TopologySource, TransactRequest, TransactResults, no_cluster,
 };
@@ -31,11 +30,7 @@ pub(crate) async fn scan_strong(core: &Arc<NodeCore>, request: &ScanRequest) -> 
     }
     if !core.topology.sealed() {
         // Owners can only tell that a shard is unused once they change by moves alone.
-        Box::pin(
-            core.agreement
-                .propose(&TopologyChange::Seal, request.deadline),
-        )
-        .await?;
+        Box::pin(core.agreement.seal(request.deadline)).await?;
     }
     loop {
         let topology = core.topology.current().ok_or_else(no_cluster)?;

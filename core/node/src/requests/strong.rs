@@ -24,7 +24,6 @@ use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Durability;
 use ringkeep_commands::{Call, Command, FoundValue, Outcome, Replies};
 use ringkeep_engines::{bucket_for, check_kind};
-use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Caller, LocalReplica, TopologySource, TransactRequest, TransactResults};
 use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Kind, Topology};
@@ -86,11 +85,7 @@ impl LocalReplica for Owner {
     }
 
     fn seal(&self, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let agreement = &self.core.agreement;
-            agreement.propose(&TopologyChange::Seal, deadline).await?;
-            Ok(())
-        })
+        Box::pin(self.core.agreement.seal(deadline))
     }
 
     fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>> {

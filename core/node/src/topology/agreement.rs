@@ -2,13 +2,14 @@
 //! it to every member. If a majority of the voters is lost for good, an operator can replace them.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::founding::first_topology;
-use super::paxos::{Attempt, Paxos, Voter};
+use super::paxos::{Attempt, BUSY, Paxos, Voter};
 use super::{NodeTopology, unwritable_leaver};
 use crate::lifecycle::{NodeContext, Serving};
 use ringkeep_base::env::{Deadline, Env};
@@ -46,6 +47,8 @@ pub(crate) struct Agreement {
     paxos: Arc<Paxos>,
     /// Lets one change at a time be proposed.
     proposing: tokio::sync::Mutex<()>,
+    /// Whether a background task of `seal` runs.
+    is_sealing: AtomicBool,
     /// Lets one recovery run at a time. Two from the same epoch could give one era two sets of voters.
     pub(crate) rebuilding: tokio::sync::Mutex<()>,
 }
@@ -65,6 +68,7 @@ impl Agreement {
             serving: Arc::clone(&context.serving),
             paxos: Arc::clone(paxos),
             proposing: tokio::sync::Mutex::default(),
+            is_sealing: AtomicBool::new(false),
             rebuilding: tokio::sync::Mutex::default(),
         })
     }
@@ -186,6 +190,11 @@ impl Agreement {
                         let error = self.blame_disks(&topology, error);
                         return Err(error.maybe_applied_if(maybe_applied));
                     }
+                    if error.message().contains(BUSY) {
+                        // A further ballot could outbid the other proposer at a faster voter.
+                        let limit = deadline.min(self.env.deadline(self.topology.peer_timeout));
+                        let _decided = limit.limit(self.topology.newer_than(topology.epoch)).await;
+                    }
                 }
             }
             let pause = u32::try_from(1 + self.env.random_below(4)).unwrap_or(1);
@@ -213,7 +222,7 @@ impl Agreement {
             };
             // At different times, so that the voters do not compete.
             let jitter = Duration::from_millis(self.env.random_below(1_000));
-            self.env.sleep(step + jitter).await;
+            self.env.sleep(step + self.paxos.step_time() + jitter).await;
             if self.paxos.open_vote().await == Some(vote) {
                 self.conclude_vote().await;
             }
@@ -229,13 +238,30 @@ impl Agreement {
         };
         let is_up = |voter: &&NodeNumber| self.topology.member_state(**voter) == MemberState::Up;
         if topology.voters.iter().filter(is_up).count() >= majority(topology.voters.len()) {
-            let deadline = self
-                .env
-                .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+            let time = self.topology.peer_timeout + self.paxos.step_time();
+            let deadline = self.env.deadline(time);
             let _concluded = self
                 .propose(&TopologyChange::Conclude(epoch), deadline)
                 .await;
         }
+    }
+
+    /// Seals the topology for a request. If the voters need longer than it can wait, the proposal goes on for the next
+    /// request.
+    pub(crate) async fn seal(self: &Arc<Self>, deadline: Deadline) -> Result<()> {
+        let Err(error) = self.propose(&TopologyChange::Seal, deadline).await else {
+            return Ok(());
+        };
+        if !self.is_sealing.swap(true, Ordering::AcqRel) {
+            let agreement = Arc::clone(self);
+            let time = self.settings.timeout() + self.paxos.step_time();
+            let deadline = self.env.deadline(time);
+            self.env.spawn(async move {
+                let _sealed = agreement.propose(&TopologyChange::Seal, deadline).await;
+                agreement.is_sealing.store(false, Ordering::Release);
+            });
+        }
+        Err(error)
     }
 
     /// Proposes a change, but rejects a departure that was already requested.

@@ -15,6 +15,7 @@ use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Reports;
 use ringkeep_storage::Engine;
+use ringkeep_storage::engine::SyncTimes;
 
 /// How often a wait for the disk checks whether it hangs.
 const HANG_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,7 +26,12 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the disk of this engine is faulty, for members that wait `peer_timeout` for an answer.
 pub(crate) fn is_faulty(engine: &dyn Engine, peer_timeout: Duration) -> bool {
-    is_unwritable(engine) || engine.sync_time() >= peer_timeout || engine.read_failure().is_some()
+    is_unwritable(engine) || is_too_slow(engine, peer_timeout) || engine.read_failure().is_some()
+}
+
+/// Whether a vote can take longer than the other members wait. It may have to wait for the sync before its own.
+fn is_too_slow(engine: &dyn Engine, peer_timeout: Duration) -> bool {
+    engine.sync_times().usual * 2 >= peer_timeout
 }
 
 fn is_unwritable(engine: &dyn Engine) -> bool {
@@ -47,9 +53,9 @@ impl NodeTopology {
             .await
     }
 
-    /// Whether this node's syncs take longer than the other members wait, if there are any.
+    /// Whether this node's disk is too slow for the other members, if there are any.
     pub(crate) fn is_disk_too_slow(&self) -> bool {
-        self.engine.sync_time() >= self.peer_timeout && self.has_others()
+        is_too_slow(self.engine.as_ref(), self.peer_timeout) && self.has_others()
     }
 
     fn has_others(&self) -> bool {
@@ -59,7 +65,8 @@ impl NodeTopology {
 
     /// Waits until syncs take `STALL_TIME`.
     pub(super) async fn disk_stalls(&self) {
-        while self.engine.sync_time() < STALL_TIME {
+        let stalls = |times: SyncTimes| times.running.max(times.usual) >= STALL_TIME;
+        while !stalls(self.engine.sync_times()) {
             self.env.sleep(HANG_INTERVAL).await;
         }
     }

@@ -16,6 +16,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_membership::chain::{Chain, Decree, FIRST, Founders, Refusal, admit};
 use ringkeep_membership::consensus::{Ballot, Promise, Proposer, Step};
 use ringkeep_peers::{Peers, TopologySource};
@@ -31,6 +32,13 @@ const ROUND: &str = "paxos/round";
 pub(super) const FORMER_MEMBER: &str = "it was a member before, so it creates no cluster. If its cluster is gone, stop \
     it until empty nodes have created a new one: it then sets its writes aside, and joins";
 
+/// The reason why a voter with a slow disk turns a proposer away.
+pub(super) const BUSY: &str = "its slow disk is busy with the proposal of another member";
+
+/// With faster syncs, random pauses are enough to separate competing proposers.
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// The syncs that a proposer needs from one of its messages to the next, or to its announcement.
+const SYNCS_PER_STEP: u32 = 6;
 /// Ballot rounds that a proposer reserves on disk at once. Most ballots then need no sync of their own.
 const ROUNDS_RESERVED: u64 = 1_000;
 /// How long the founders wait for those beyond a majority, so that the first epoch includes all of them.
@@ -118,6 +126,8 @@ pub(crate) struct Paxos {
     /// The hash of these addresses as this node sees them. 0 while they cannot found a cluster.
     addresses: AtomicU64,
     acceptor: tokio::sync::Mutex<AcceptorState>,
+    /// The proposer that goes first for the epoch, and until when.
+    favoured: Mutex<Option<(Epoch, NodeNumber, Deadline)>>,
     /// Notified after each promise or vote.
     pub(super) answered: Notify,
 }
@@ -146,6 +156,7 @@ impl Paxos {
             is_under_name: founders.is_none(),
             addresses: AtomicU64::new(0),
             acceptor: tokio::sync::Mutex::new(acceptor),
+            favoured: Mutex::default(),
             answered: Notify::new(),
         })
     }
@@ -423,6 +434,9 @@ impl Paxos {
             Kind::Accept(accept) => (accept.decree, accept.ballot, Some(accept.value)),
             _ => return Err(Error::invalid("not a message of a decree")),
         };
+        if value.is_none() {
+            self.check_turn(decree.epoch, ballot.node)?;
+        }
         let mut acceptor = self.acceptor.lock().await;
         let topology = self.topology.current();
         let me = self.topology.number();
@@ -461,10 +475,45 @@ impl Paxos {
                 Kind::Accepted(control::Accepted { promised })
             }
         };
+        // A refusal promises nothing, and must not keep a slow disk from the ballot that wins.
+        if matches!(&reply, Kind::Promise(promise) if promise.promised > ballot) {
+            return Ok(reply);
+        }
         self.persist(ACCEPTOR, chain.acceptor_entry()).await?;
         acceptor.chain = chain;
+        // Renews the turn. Another proposer may have it by now.
+        let _busy = self.check_turn(decree.epoch, ballot.node);
         self.answered.notify_one();
         Ok(reply)
+    }
+
+    /// The time that this node's disk adds to a step of a proposer. Zero unless it is slow.
+    pub(super) fn step_time(&self) -> Duration {
+        let usual = self.engine.sync_times().usual;
+        if usual < SLOW_SYNC {
+            return Duration::ZERO;
+        }
+        usual.min(self.topology.peer_timeout) * SYNCS_PER_STEP
+    }
+
+    /// Lets the proposer with the lowest number go first while the disk is slow. Otherwise they would keep outbidding
+    /// each other. A refusal is like a lost message, so it is always safe.
+    fn check_turn(&self, epoch: Epoch, proposer: NodeNumber) -> Result<()> {
+        let is_next = |current: Arc<Topology>| current.epoch < epoch;
+        let step = self.step_time();
+        if step.is_zero() || !self.topology.current().is_none_or(is_next) {
+            return Ok(());
+        }
+        let mut favoured = self.favoured.lock();
+        if let Some((theirs, rival, until)) = *favoured
+            && theirs == epoch
+            && rival < proposer
+            && !until.passed()
+        {
+            return Err(Error::new(ErrorKind::QuorumUnavailable, BUSY));
+        }
+        *favoured = Some((epoch, proposer, self.env.deadline(step)));
+        Ok(())
     }
 
     /// Whether this node, while it founds a cluster under a name, has no list of founders or not that of the proposer.
@@ -503,7 +552,9 @@ fn not_all(answered: usize, founders: usize) -> Error {
 
 fn too_few(answered: usize, voters: usize, reasons: &str, settings: &Settings) -> Error {
     let mut text = format!("{answered} of {voters} voters agreed, a majority is needed{reasons}");
-    if !settings.ephemeral || settings.archive.is_none() {
+    if reasons.contains(BUSY) {
+        text += ". Try again";
+    } else if !settings.ephemeral || settings.archive.is_none() {
         text += ". Start the missing voters. If they are lost, run `ringkeep cluster recover`";
     }
     Error::new(ErrorKind::QuorumUnavailable, text)

@@ -16,7 +16,7 @@ use super::metadata::MetadataFiles;
 use super::reserve::Reserve;
 use super::segment::{OpenSegment, Segment};
 use super::syncing::SyncTimer;
-use crate::engine::{Batch, Lsn};
+use crate::engine::{Batch, Lsn, SyncTimes};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::sync::{Condvar, Mutex};
 use ringkeep_platform::machine::HAS_SHORT_WAITS;
@@ -323,9 +323,9 @@ impl Log {
         self.sync_timer.is_hanging()
     }
 
-    /// See `Engine::sync_time`.
-    pub(super) fn sync_time(&self) -> Duration {
-        self.sync_timer.sync_time()
+    /// See `Engine::sync_times`.
+    pub(super) fn sync_times(&self) -> SyncTimes {
+        self.sync_timer.sync_times()
     }
 
     /// The last appended batch.

@@ -71,7 +71,7 @@ use self::shared::Shared;
 use super::engine::{
     Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage, SmallPage,
 };
-use crate::engine::TableWriter;
+use crate::engine::{SyncTimes, TableWriter};
 use crate::key::Bounds;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -216,8 +216,8 @@ impl Engine for DiskEngine {
         self.shared.log.is_hanging()
     }
 
-    fn sync_time(&self) -> Duration {
-        self.shared.log.sync_time()
+    fn sync_times(&self) -> SyncTimes {
+        self.shared.log.sync_times()
     }
 
     fn set_throttle(&self, throttle: Arc<Throttle>) {

@@ -3,20 +3,20 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::engine::{HANG_TIMEOUT, SYNC_TIME_TTL};
+use crate::engine::{HANG_TIMEOUT, SYNC_TIME_TTL, SyncTimes};
 use ringkeep_base::sync::Mutex;
 
 /// A sync of more bytes may take long on a sound disk that is only busy.
 const SMALL_SYNC_BYTES: usize = 8 << 20;
 
-/// When the running sync began, and how long the last one took.
+/// When the running sync began, and how long the last ones took.
 #[derive(Debug)]
 pub(super) struct SyncTimer {
     origin: Instant,
     /// Milliseconds from `origin` to the start of the sync, plus 1; 0 if none is running.
     began: AtomicU64,
-    /// The end and the duration of the last sync, if it was small.
-    last: Mutex<Option<(Instant, Duration)>>,
+    /// The end of the last sync, and the durations of the last two. Those of large ones count as zero.
+    last: Mutex<(Instant, [Duration; 2])>,
 }
 
 #[expect(
@@ -28,7 +28,7 @@ impl SyncTimer {
         Self {
             origin: Instant::now(),
             began: AtomicU64::new(0),
-            last: Mutex::default(),
+            last: Mutex::new((Instant::now(), [Duration::ZERO; 2])),
         }
     }
 
@@ -40,7 +40,14 @@ impl SyncTimer {
     pub(super) fn timed<T>(&self, bytes: usize, sync: impl FnOnce() -> T) -> T {
         self.began.store(self.now(), Ordering::Release);
         let synced = sync();
-        *self.last.lock() = (bytes <= SMALL_SYNC_BYTES).then(|| (Instant::now(), self.running()));
+        let took = if bytes <= SMALL_SYNC_BYTES {
+            self.running()
+        } else {
+            Duration::ZERO
+        };
+        let mut last = self.last.lock();
+        let (_, [_, before]) = *last;
+        *last = (Instant::now(), [before, took]);
         self.began.store(0, Ordering::Release);
         synced
     }
@@ -58,12 +65,17 @@ impl SyncTimer {
         self.running() >= HANG_TIMEOUT
     }
 
-    /// See `Engine::sync_time`.
-    pub(super) fn sync_time(&self) -> Duration {
-        let running = self.running();
-        match *self.last.lock() {
-            Some((ended, took)) if ended.elapsed() < SYNC_TIME_TTL => took.max(running),
-            _ => running,
+    /// See `Engine::sync_times`.
+    pub(super) fn sync_times(&self) -> SyncTimes {
+        let (ended, [before, last]) = *self.last.lock();
+        let is_recent = ended.elapsed() < SYNC_TIME_TTL;
+        SyncTimes {
+            running: self.running(),
+            usual: if is_recent {
+                before.min(last)
+            } else {
+                Duration::ZERO
+            },
         }
     }
 }

@@ -306,7 +306,7 @@ fn a_disk_counts_as_hanging_while_a_sync_does_not_end() {
     while !engine.is_hanging() {
         std::thread::yield_now();
     }
-    assert!(engine.sync_time() >= crate::engine::HANG_TIMEOUT);
+    assert!(engine.sync_times().running >= crate::engine::HANG_TIMEOUT);
     let refused = (1..100_000).find_map(|number| put(&engine, number).err());
     assert!(refused.unwrap().message().contains("does not answer"));
     drop(hanging);

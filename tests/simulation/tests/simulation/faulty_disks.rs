@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ringkeep::{AdminOperation, BucketSettings, Consistency, Replicas};
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
@@ -387,5 +388,48 @@ fn a_member_with_a_slow_disk_follows_each_change_of_the_buckets() {
                 assert!(put.await.is_err(), "{fault:?}: {name}");
             }
         });
+    }
+}
+
+#[test]
+fn the_first_writes_of_all_members_agree_although_disks_are_slow() {
+    for ms in [300, 600, 900] {
+        World::run(Plan::new(1, 3, Durability::Interval), async |world| {
+            let World { cluster, env, .. } = &world;
+            cluster.start_all().await.unwrap();
+            cluster.slow_syncs(ms);
+            let write = async |machine: u32| {
+                let bucket = cluster.node(machine).bucket("default");
+                let put = || bucket.put("key", "value").timeout(SECOND * 3 / 2);
+                while put().await.is_err() {
+                    env.sleep(SECOND / 10).await;
+                }
+            };
+            let writes = join_all(cluster.numbers().map(write));
+            let written = env.deadline(SECOND * 30).limit(writes).await;
+            assert!(written.is_ok(), "{ms} ms");
+        });
+    }
+}
+
+#[test]
+fn a_cold_start_ends_although_all_disks_are_slow() {
+    for seed in 1..=3 {
+        Deployment::run_archived(
+            seed,
+            3,
+            |_| {},
+            async |app| {
+                app.env.sleep(SECOND * 30).await;
+                app.stop(&[0, 1, 2]).await;
+                let founders = [(); 3].map(|()| app.create());
+                for replica in founders {
+                    app.set_disk_fault(replica, DiskFault::Slow(900), true);
+                }
+                join_all(founders.map(|replica| app.start(replica))).await;
+                app.all_ready().await;
+                app.check(founders[0]).await;
+            },
+        );
     }
 }

@@ -129,7 +129,9 @@ impl HeadWriter {
         if is_stand_in && !self.core.life.look(Life::has_loader_stopped) {
             return Err(overtaken("another recovery is under way"));
         }
-        let plan = Plan::of_recovery(&self.core).await?;
+        // The previous attempt may have ended since this one was ordered. That needs no operator.
+        let if_needless = |_| overtaken("the members have changed meanwhile");
+        let plan = Plan::of_recovery(&self.core, if_needless).await?;
         let Some(head) = &plan.head else {
             return Err(overtaken("it is no longer this cluster's"));
         };
@@ -245,7 +247,7 @@ impl Plan {
     /// # Errors
     /// Those of `of_recovery`.
     pub(crate) async fn of_operator(core: &Arc<NodeCore>) -> Result<Self> {
-        let mut plan = Self::of_recovery(core).await?;
+        let mut plan = Self::of_recovery(core, |reason| reason).await?;
         if let Some(era) = &mut plan.era {
             era.note_operator();
             plan.caches = era.emptying.len();
@@ -256,8 +258,8 @@ impl Plan {
     /// Plans to go on with the members that answer. Those with kept disks stay members, but lose their votes.
     ///
     /// # Errors
-    /// `InvalidArgument` if there is nothing to do, and errors of the archive.
-    async fn of_recovery(core: &Arc<NodeCore>) -> Result<Self> {
+    /// If there is nothing to do, what `if_needless` makes of the reason. Also errors of the archive.
+    async fn of_recovery(core: &Arc<NodeCore>, if_needless: fn(Error) -> Error) -> Result<Self> {
         let me = core.topology.number().ok_or_else(no_cluster)?;
         let head = own_head(core).await?;
         let (topology, reports) = core.agreement.survey().await?;
@@ -280,7 +282,10 @@ impl Plan {
             topology.membership().lacks_voters(&absent) || above.era > topology.epoch.era;
         if !needs_era && dead.is_empty() {
             // This fails with the reason why there is nothing to recover.
-            topology.eras().with_era(me, &reached)?;
+            topology
+                .eras()
+                .with_era(me, &reached)
+                .map_err(if_needless)?;
         }
         let mut plan = Self::new(core, topology, &reports, head, dead).await?;
         plan.absent = &absent - &plan.recovery.dead;
