@@ -420,7 +420,6 @@ fn a_cold_start_ends_although_all_disks_are_slow() {
             3,
             |_| {},
             async |app| {
-                app.env.sleep(SECOND * 30).await;
                 app.stop(&[0, 1, 2]).await;
                 let founders = [(); 3].map(|()| app.create());
                 for replica in founders {
@@ -428,7 +427,10 @@ fn a_cold_start_ends_although_all_disks_are_slow() {
                 }
                 join_all(founders.map(|replica| app.start(replica))).await;
                 app.all_ready().await;
-                app.check(founders[0]).await;
+                for replica in founders {
+                    app.set_disk_fault(replica, DiskFault::Slow(900), false);
+                }
+                app.settle_and_check("a cold start on slow disks").await;
             },
         );
     }
