@@ -2,7 +2,6 @@
 //! it to every member. If a majority of the voters is lost for good, an operator can replace them.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use bytes::Bytes;
 
 use super::founding::first_topology;
 use super::paxos::{Attempt, BUSY, Paxos, Voter};
+use super::reservation::Reservation;
 use super::{NodeTopology, unwritable_leaver};
 use crate::lifecycle::{NodeContext, Serving};
 use ringkeep_base::env::{Deadline, Env};
@@ -47,8 +47,9 @@ pub(crate) struct Agreement {
     paxos: Arc<Paxos>,
     /// Lets one change at a time be proposed.
     proposing: tokio::sync::Mutex<()>,
-    /// Whether a background task of `seal` runs.
-    is_sealing: AtomicBool,
+    reservation: Reservation,
+    /// Lets one background task of `seal` run at a time.
+    sealing: tokio::sync::Mutex<()>,
     /// Lets one recovery run at a time. Two from the same epoch could give one era two sets of voters.
     pub(crate) rebuilding: tokio::sync::Mutex<()>,
 }
@@ -68,7 +69,8 @@ impl Agreement {
             serving: Arc::clone(&context.serving),
             paxos: Arc::clone(paxos),
             proposing: tokio::sync::Mutex::default(),
-            is_sealing: AtomicBool::new(false),
+            reservation: Reservation::default(),
+            sealing: tokio::sync::Mutex::default(),
             rebuilding: tokio::sync::Mutex::default(),
         })
     }
@@ -107,7 +109,7 @@ impl Agreement {
             // A founder learns of its cluster by joining, and the other proposal may need its vote.
             return Ok(topology);
         }
-        let _turn = deadline.limit(self.proposing.lock()).await?;
+        let mut turn = deadline.limit(self.proposing.lock()).await?;
         let mut outbid = Ballot::default();
         let mut maybe_applied = false;
         loop {
@@ -116,6 +118,12 @@ impl Agreement {
                 // The topology has the change, perhaps from the previous attempt.
                 return Ok(topology);
             };
+            if let Some(end) = self.reserved_until(change, &topology) {
+                drop(turn);
+                let regained = deadline.limit(self.turn_after(topology.epoch, end)).await;
+                turn = regained.map_err(|error| error.maybe_applied_if(maybe_applied))?;
+                continue;
+            }
             if let TopologyChange::Leave(id) = change
                 && let Some(leaver) = topology.member_with_id(id)
                 && self.topology.unwritable_disks().contains(&leaver.number)
@@ -210,6 +218,25 @@ impl Agreement {
         }
     }
 
+    /// The end of the pause that this change has to make. See `reservation`.
+    fn reserved_until(&self, change: &TopologyChange, topology: &Topology) -> Option<Deadline> {
+        match change {
+            TopologyChange::CreateBucket(_)
+            | TopologyChange::AlterBucket { .. }
+            | TopologyChange::DropBucket(_) => {
+                let step_time = self.paxos.step_time();
+                self.reservation.end(&self.topology, topology, step_time)
+            }
+            _ => None,
+        }
+    }
+
+    /// Waits for a later epoch or the end of a reservation, and then for the turn to propose.
+    async fn turn_after(&self, reserved: Epoch, end: Deadline) -> tokio::sync::MutexGuard<'_, ()> {
+        let _changed = end.limit(self.topology.newer_than(reserved)).await;
+        self.proposing.lock().await
+    }
+
     /// Ends each vote that its proposer has abandoned, until the node closes. Otherwise any later change would carry out
     /// the old one, such as the drop of a bucket that has been in use again for days. A value is only accepted after a
     /// majority has promised, so each majority has a voter that knows of the vote.
@@ -252,15 +279,14 @@ impl Agreement {
         let Err(error) = self.propose(&TopologyChange::Seal, deadline).await else {
             return Ok(());
         };
-        if !self.is_sealing.swap(true, Ordering::AcqRel) {
-            let agreement = Arc::clone(self);
-            let time = self.settings.timeout() + self.paxos.step_time();
-            let deadline = self.env.deadline(time);
-            self.env.spawn(async move {
+        let agreement = Arc::clone(self);
+        let time = self.settings.timeout() + self.paxos.step_time();
+        let deadline = self.env.deadline(time);
+        self.env.spawn(async move {
+            if let Ok(_turn) = agreement.sealing.try_lock() {
                 let _sealed = agreement.propose(&TopologyChange::Seal, deadline).await;
-                agreement.is_sealing.store(false, Ordering::Release);
-            });
-        }
+            }
+        });
         Err(error)
     }
 

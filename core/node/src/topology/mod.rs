@@ -20,6 +20,7 @@ mod joining;
 mod moved_shards;
 mod moves;
 mod paxos;
+mod reservation;
 mod routing;
 mod seeds;
 mod standing;

@@ -372,7 +372,8 @@ fn disks_that_are_too_slow_for_a_vote_are_named() {
 fn a_member_with_a_slow_disk_follows_each_change_of_the_buckets() {
     for fault in [DiskFault::Slow(1_500), TOO_SLOW, DiskFault::Hanging] {
         with_replicas(3, keep_disks, async |app| {
-            let (slow, other) = (app.node(0), app.node(1));
+            let slow = app.node(0);
+            let other = app.node(1);
             let names = ["first", "second", "third"];
             for name in names {
                 let bucket = BucketSettings::eventual(name, Replicas::Count(3));

@@ -13,6 +13,7 @@ mod archive_waits;
 mod availability;
 mod batches;
 mod buckets;
+mod changing_buckets;
 mod clocks;
 mod clones;
 mod deployments;
