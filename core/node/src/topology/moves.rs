@@ -67,6 +67,15 @@ impl Awaited {
     }
 }
 
+/// Whether the members or their moves have changed. Other epochs, as for buckets, say nothing about the driver.
+fn has_progressed(before: &Topology, now: &Topology) -> bool {
+    before.epoch != now.epoch
+        && (before.members != now.members
+            || before.departing != now.departing
+            || before.moves != now.moves
+            || before.move_plan().moving() != now.move_plan().moving())
+}
+
 /// Drives the moves.
 pub(crate) struct Moves {
     env: Env,
@@ -98,7 +107,7 @@ impl Moves {
     /// Drives the moves while it is this node's turn. Runs until the node closes.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut proposed = self.env.now();
-        let mut seen_epoch = Epoch::default();
+        let mut seen: Option<Arc<Topology>> = None;
         let mut seen_at = self.env.now();
         let mut awaited = Awaited::default();
         let mut backoff = BACKOFF;
@@ -111,8 +120,8 @@ impl Moves {
             };
             // Starts the clock for members that have just gone missing.
             self.topology.missed();
-            if seen_epoch != topology.epoch {
-                seen_epoch = topology.epoch;
+            let before = seen.replace(Arc::clone(&topology));
+            if before.is_none_or(|before| has_progressed(&before, &topology)) {
                 seen_at = self.env.now();
             }
             let turn = self.turn(&topology);
@@ -179,7 +188,7 @@ impl Moves {
                         (step.epoch, &step.moves) == (next.epoch, &next.moves)
                     }) =>
                 {
-                    seen_epoch = next.epoch;
+                    seen = Some(next);
                 }
                 Ok(_) => {}
                 // No majority of the voters is reachable. Moves wait, and data is served as before.

@@ -395,9 +395,18 @@ fn moves_continue_if_their_driver_cannot_reach_the_new_member() {
                 && given
         };
         assert!(!has_its_share(), "the member does not have its share yet");
-        for _ in 0..1_200 {
+        let node = world.cluster.node(1);
+        for round in 0..1_200 {
             if has_its_share() {
                 break;
+            }
+            // Such epochs must not count as progress of the driver.
+            if round % 20 == 0 {
+                let changes = BucketChanges {
+                    ttl_ms: Some(3_600_000 + round),
+                    ..BucketChanges::default()
+                };
+                node.alter_bucket("default", changes).await.unwrap();
             }
             world.env.sleep(Duration::from_millis(100)).await;
         }
