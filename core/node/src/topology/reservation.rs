@@ -8,7 +8,7 @@ use super::NodeTopology;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::ids::Epoch;
 use ringkeep_base::sync::Mutex;
-use ringkeep_ring::Topology;
+use ringkeep_ring::{Member, Topology};
 
 /// The distance between reserved epochs. Fewer changes of buckets than this pause at most once.
 const EPOCHS: u64 = 8;
@@ -37,9 +37,12 @@ impl Reservation {
     }
 }
 
+/// Whether partitions move, a learner waits for its promotion, or an ephemeral member may have to be removed.
 fn members_may_change(node: &NodeTopology, topology: &Topology) -> bool {
-    topology.move_plan().is_moving()
-        || topology.members.values().any(|member| member.is_learner)
-        || !node.missed().is_empty()
-        || !node.peers.silenced().is_empty()
+    let mut silent = node.missed();
+    silent.extend(node.peers.silenced());
+    let may_change = |member: &Member| {
+        member.is_learner || member.ephemeral && silent.contains_key(&member.number)
+    };
+    topology.move_plan().is_moving() || topology.members.values().any(may_change)
 }

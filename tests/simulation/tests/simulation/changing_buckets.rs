@@ -73,6 +73,20 @@ fn a_member_joins_while_buckets_change_without_a_pause() {
 }
 
 #[test]
+fn a_dead_member_with_a_kept_disk_delays_no_burst_of_new_buckets() {
+    with_replicas(3, keep_disks, async |app| {
+        app.lose(&[2]);
+        app.env.sleep(SECOND * 10).await;
+        let node = app.node(0);
+        let create = async |number| {
+            let bucket = BucketSettings::eventual(format!("b{number}"), Replicas::Count(3));
+            node.create_bucket(bucket).await.unwrap();
+        };
+        join_all((0..40).map(create)).await;
+    });
+}
+
+#[test]
 fn an_ephemeral_member_is_replaced_while_buckets_change_without_a_pause() {
     for is_killed in [false, true] {
         with_replicas(
