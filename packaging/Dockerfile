@@ -6,7 +6,7 @@
 #
 # All settings can be environment variables. RINGKEEP_INSECURE allows unencrypted traffic: use it only on your own machine. If
 # others can connect, set up certificates instead.
-FROM rust:1.90-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked --package ringkeep-server --features cloud

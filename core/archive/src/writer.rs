@@ -163,7 +163,6 @@ impl RunWriter {
     }
 
     /// Uploads the rest. `None` if the run changes nothing.
-    #[must_use]
     pub fn finish(mut self) -> BoxFuture<'static, Result<Option<Run>>> {
         Box::pin(async move {
             self.check_usable()?;

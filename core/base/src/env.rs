@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::sync::Mutex;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use ringkeep_platform::machine;
 use tokio_util::task::TaskTracker;
 

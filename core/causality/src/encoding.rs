@@ -72,7 +72,7 @@ pub fn decode(bytes: &Bytes) -> Result<Record> {
             expires,
         });
     })?;
-    let mut lengths: SmallVec<[usize; 4]> = SmallVec::new();
+    let mut lengths: SmallVec<usize, 4> = SmallVec::new();
     let mut total: usize = 0;
     for sibling in &siblings {
         if matches!(sibling.payload, Payload::Value(_)) {

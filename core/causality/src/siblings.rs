@@ -52,7 +52,7 @@ impl Sibling {
 }
 
 /// The siblings of a record. The usual single sibling needs no allocation.
-pub type Siblings = SmallVec<[Sibling; 1]>;
+pub type Siblings = SmallVec<Sibling, 1>;
 
 /// Hash of a record's clock, dots, kinds and expiry times. Equal hashes mean equal records.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

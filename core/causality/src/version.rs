@@ -16,7 +16,7 @@ const VERSION: u8 = 1;
 /// A version vector. It covers a dot if its entry for the dot's actor is at least the dot's time.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Clock {
-    entries: SmallVec<[(Actor, Time); 3]>,
+    entries: SmallVec<(Actor, Time), 3>,
 }
 
 impl fmt::Debug for Clock {
@@ -122,7 +122,7 @@ impl Clock {
 
     /// Keeps the entries for which the predicate holds.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(Actor, Time) -> bool) {
-        self.entries.retain(|&mut (actor, time)| keep(actor, time));
+        self.entries.retain(|&(actor, time)| keep(actor, time));
     }
 
     /// The index of an actor's entry, which stands for the actor in encoded siblings.

@@ -19,7 +19,7 @@ pub const ARGUMENTS_MAX: usize = 65_536;
 const NUMBER_BYTES_MAX: usize = 20;
 
 /// The arguments of a command, without its name.
-pub type Arguments = SmallVec<[Bytes; 2]>;
+pub type Arguments = SmallVec<Bytes, 2>;
 
 /// A command with its arguments.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

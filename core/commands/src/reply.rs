@@ -22,7 +22,7 @@ pub fn replies_too_large() -> Error {
 }
 
 /// The replies to the commands of a transaction, in their order.
-pub type Replies = SmallVec<[Reply; 1]>;
+pub type Replies = SmallVec<Reply, 1>;
 
 /// The outcome of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]

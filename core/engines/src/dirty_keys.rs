@@ -29,7 +29,7 @@ impl KeyBudget {
     fn take(&self, key: &[u8]) -> bool {
         let take = |left: usize| left.checked_sub(ENTRY_BYTES + key.len());
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .is_ok()
     }
 

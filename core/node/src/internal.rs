@@ -13,7 +13,6 @@ use ringkeep_storage::Engine;
 ///
 /// # Errors
 /// The same as for `open`.
-#[must_use]
 pub fn open_with(parts: NodeParts) -> BoxFuture<'static, Result<Node>> {
     Box::pin(async move {
         lifecycle::open_with(parts)

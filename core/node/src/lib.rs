@@ -85,7 +85,6 @@ impl Node {
     /// # Errors
     /// `InvalidArgument` lists every invalid setting. `Locked`, `Io` or `Corruption` for the data directory,
     /// `Io` for the port.
-    #[must_use]
     pub fn open(settings: Settings, env: Env) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             lifecycle::open(settings, env)

@@ -27,7 +27,7 @@ fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
     Collection::open(cx, key, Type::SortedSet)
 }
 
-fn key_of(score: f64, member: &[u8]) -> SmallVec<[u8; 64]> {
+fn key_of(score: f64, member: &[u8]) -> SmallVec<u8, 64> {
     joined(&sortable(score).to_be_bytes(), member)
 }
 

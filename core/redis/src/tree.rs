@@ -39,7 +39,7 @@ pub(crate) fn overlap(range: &Range<u64>, start: u64, count: u64) -> Range<u64> 
 /// A place in a tree with the path to it. It is valid until that tree changes.
 pub(crate) struct Cursor {
     /// The inner pages from the root on, each with the index of the next page.
-    path: SmallVec<[(Page, usize); 2]>,
+    path: SmallVec<(Page, usize), 2>,
     pub(crate) leaf: Page,
     /// The slot with the key that was searched, or the empty range where the entry belongs.
     slots: Range<usize>,

@@ -214,8 +214,8 @@ impl<'a> ReplicaSet<'a> {
 
     /// Returns the sets of owners that each need a quorum: the current and, in the joint stage, the next one.
     #[must_use]
-    pub fn sets(&self) -> SmallVec<[Nodes; 1]> {
-        let mut sets = smallvec::smallvec![self.present()];
+    pub fn sets(&self) -> SmallVec<Nodes, 1> {
+        let mut sets = SmallVec::from([self.present()]);
         if self.topology.is_joint(self.partition) {
             sets.push(self.following());
         }
@@ -224,8 +224,8 @@ impl<'a> ReplicaSet<'a> {
 
     /// Returns the replica count of each set in `sets`.
     #[must_use]
-    pub fn counts(&self) -> SmallVec<[&'a Replicas; 2]> {
-        let mut counts = smallvec::smallvec![self.bucket.n_at(self.partition)];
+    pub fn counts(&self) -> SmallVec<&'a Replicas, 2> {
+        let mut counts = SmallVec::from([self.bucket.n_at(self.partition)]);
         if self.topology.is_joint(self.partition) {
             counts.push(&self.bucket.n);
         }
@@ -234,12 +234,10 @@ impl<'a> ReplicaSet<'a> {
 
     /// Returns the fallbacks for each set in `sets`: the next N nodes of its preference list.
     #[must_use]
-    pub fn fallback_sets(&self) -> SmallVec<[Nodes; 1]> {
-        let mut sets = smallvec::smallvec![
-            self.topology
-                .placement
-                .fallbacks(self.partition, self.bucket.n_at(self.partition))
-        ];
+    pub fn fallback_sets(&self) -> SmallVec<Nodes, 1> {
+        let count = self.bucket.n_at(self.partition);
+        let present = self.topology.placement.fallbacks(self.partition, count);
+        let mut sets = SmallVec::from([present]);
         if self.topology.is_joint(self.partition) {
             sets.push(
                 self.topology

@@ -9,7 +9,7 @@ use super::placement::Placement;
 use super::replicas::Replicas;
 
 /// Nodes of a partition in preference order.
-pub type Nodes = SmallVec<[NodeNumber; 8]>;
+pub type Nodes = SmallVec<NodeNumber, 8>;
 
 impl Placement {
     /// Returns the merged list of a partition over all data centres. Empty if the partition does not exist.
@@ -62,7 +62,7 @@ impl Placement {
         match replicas {
             Replicas::Count(count) if self.order.is_empty() => {
                 let list = self.only_list(partition);
-                Nodes::from_slice(list.get(..usize::from(*count)).unwrap_or(list))
+                Nodes::from(list.get(..usize::from(*count)).unwrap_or(list))
             }
             Replicas::Count(count) => self.merged(partition).take(usize::from(*count)).collect(),
             Replicas::PerDc(counts) => counts

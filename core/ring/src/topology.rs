@@ -309,7 +309,7 @@ impl Topology {
 
     /// Returns the merged preference list of a partition: owners, then fallbacks.
     #[must_use]
-    pub fn preference(&self, partition: PartitionId) -> SmallVec<[NodeNumber; POSITIONS_MAX]> {
+    pub fn preference(&self, partition: PartitionId) -> SmallVec<NodeNumber, POSITIONS_MAX> {
         self.placement.merged(partition).collect()
     }
 

@@ -28,7 +28,7 @@ struct Matcher<'a> {
     base: &'a [u8],
     value: &'a [u8],
     /// In the order of both values.
-    matches: SmallVec<[Match; 16]>,
+    matches: SmallVec<Match, 16>,
 }
 
 /// Encodes a value. `None` unless that saves at least a quarter.

@@ -74,7 +74,7 @@ pub(crate) enum Part {
 /// An atomic list of changes, applied in order: the last change of a key wins.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Batch {
-    operations: SmallVec<[(Part, Option<Part>); 2]>,
+    operations: SmallVec<(Part, Option<Part>), 2>,
     buffer: Vec<u8>,
     frees_space: bool,
     buffered: bool,
@@ -201,7 +201,6 @@ impl Batch {
     }
 
     /// The changes, in order.
-    #[must_use]
     pub fn operations(&self) -> impl ExactSizeIterator<Item = Operation<'_>> {
         self.operations.iter().map(|(key, value)| Operation {
             key: self.bytes(key),

@@ -226,7 +226,6 @@ impl Driver {
     }
 
     /// Runs transactions in whichever cluster the store has. For requests that do no harm in another one.
-    #[must_use]
     pub fn transact(
         &self,
         request: TransactRequest,
@@ -241,7 +240,6 @@ impl Driver {
     }
 
     /// See [`Backend::read`].
-    #[must_use]
     pub fn read(
         &self,
         cluster: ClusterId,
@@ -257,7 +255,6 @@ impl Driver {
     }
 
     /// See [`Backend::write`].
-    #[must_use]
     pub fn write(
         &self,
         cluster: ClusterId,
@@ -273,7 +270,6 @@ impl Driver {
     }
 
     /// See [`Backend::scan`].
-    #[must_use]
     pub fn scan(
         &self,
         cluster: ClusterId,
@@ -289,7 +285,6 @@ impl Driver {
     }
 
     /// See [`Backend::feed`].
-    #[must_use]
     pub fn feed(
         &self,
         cluster: ClusterId,
@@ -306,7 +301,6 @@ impl Driver {
     }
 
     /// See [`Control::start_task`].
-    #[must_use]
     pub fn start_task(
         &self,
         operation: AdminOperation,
@@ -318,7 +312,6 @@ impl Driver {
     }
 
     /// See [`Control::watch_task`].
-    #[must_use]
     pub fn watch_task(
         &self,
         id: TaskId,
@@ -330,7 +323,6 @@ impl Driver {
     }
 
     /// See [`Control::cancel_task`].
-    #[must_use]
     pub fn cancel_task(&self, id: TaskId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
         self.control(Effect::Idempotent, deadline, move |control| {
             control.cancel_task(id, deadline)
@@ -338,7 +330,6 @@ impl Driver {
     }
 
     /// See [`Control::refresh`].
-    #[must_use]
     pub fn refresh(&self, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
         self.control(Effect::Idempotent, deadline, move |control| {
             control.refresh(deadline)
@@ -360,7 +351,6 @@ impl Driver {
     }
 
     /// See [`Control::status`].
-    #[must_use]
     pub fn status(&self, deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
         self.control(Effect::Idempotent, deadline, move |control| {
             control.status(deadline)
@@ -368,7 +358,6 @@ impl Driver {
     }
 
     /// See [`Control::explain`].
-    #[must_use]
     pub fn explain(&self, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>> {
         self.control(Effect::Idempotent, request.deadline, move |control| {
             control.explain(request.clone())
@@ -376,7 +365,6 @@ impl Driver {
     }
 
     /// See [`Control::events`].
-    #[must_use]
     pub fn events(&self, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
         let wait = Duration::from_millis(request.wait_ms.into());
         let deadline = self.env.deadline(wait + self.settings.timeout());
@@ -386,19 +374,16 @@ impl Driver {
     }
 
     /// See [`Control::ready`].
-    #[must_use]
     pub fn ready(&self) -> BoxFuture<'static, Result<()>> {
         self.wait(Box::new(Control::ready))
     }
 
     /// See [`Control::started`].
-    #[must_use]
     pub fn started(&self, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
         self.wait(Box::new(move |control| control.started(readiness)))
     }
 
     /// See [`Control::close`].
-    #[must_use]
     pub fn close(&self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         match &self.target {
             Target::Fixed(backend) => Arc::clone(backend).control().close(timeout),

@@ -142,7 +142,6 @@ impl Store {
     /// Waits until all keys can be read and written. A node must have joined a cluster and reach enough
     /// members. An ephemeral node also waits until any one other member may stop. `/started` on the admin port
     /// reports the same. The default timeout is one minute.
-    #[must_use]
     pub fn ready(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
@@ -180,7 +179,6 @@ impl Store {
 
     /// Creates a bucket. One that exists keeps its settings. It must have the same `kind`, `colocated` and `resolver`,
     /// and `max_bytes` only if these settings have it.
-    #[must_use]
     pub fn create_bucket(&self, settings: BucketSettings) -> BoxFuture<'static, Result<()>> {
         self.run(AdminOperation::CreateBucket(settings))
     }
@@ -213,7 +211,6 @@ impl Store {
     }
 
     /// Returns the state of the cluster as this store sees it.
-    #[must_use]
     pub fn status(&self) -> BoxFuture<'static, Result<Status>> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
@@ -238,7 +235,6 @@ impl Store {
     /// Closes the store: waits for its claimed jobs and its operations, and releases its locks, at most for `timeout`.
     /// An ephemeral node also hands over its data and leaves within that time. A job that still runs returns after
     /// its ttl, and that is no attempt. Idempotent.
-    #[must_use]
     pub fn close(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = self.clone();
         Box::pin(async move { store.close_now(store.drain(timeout).await).await })
@@ -278,7 +274,6 @@ impl Store {
     }
 
     /// The second half of `close`: releases the locks and stops the store, without waiting for jobs.
-    #[must_use]
     pub fn close_now(&self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {

@@ -57,7 +57,6 @@ impl Bucket {
 
     /// Returns the leader of each partition, as a node id. If a partition has none yet, its owners elect one.
     /// `None` if no majority of them answers, and in eventual buckets, which have no leaders.
-    #[must_use]
     pub fn leaders(&self) -> BoxFuture<'static, Result<Vec<Option<String>>>> {
         let bucket = self.clone();
         Box::pin(async move {
@@ -68,7 +67,6 @@ impl Bucket {
 
     /// Explains the state of a key: its partition, the record on each owner and fallback, and what reads
     /// would return now. Unreachable replicas are part of the result, not errors.
-    #[must_use]
     pub fn explain(&self, key: impl Into<Bytes>) -> BoxFuture<'static, Result<Explanation>> {
         let bucket = self.clone();
         let key = key.into();
@@ -144,7 +142,6 @@ async fn explain_now(bucket: Bucket, key: Bytes) -> Result<Explanation> {
 impl Store {
     /// Subscribes to cluster events from now on. A node reports its own view. A client asks any member, and
     /// switches to another if that one fails.
-    #[must_use]
     pub fn events(&self) -> BoxFuture<'static, Result<ClusterEvents>> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
@@ -165,7 +162,6 @@ impl Store {
     }
 
     /// Returns one page of events, for callers that track their own position.
-    #[must_use]
     pub fn events_page(&self, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
         let driver = Arc::clone(&self.0.driver);
         Box::pin(async move {

@@ -24,7 +24,6 @@ impl Store {
     /// # Errors
     /// `InvalidArgument` if the member is unknown or leaving, or a value is out of range. Also if the data
     /// centre changes and the member is the only one with data, or a bucket would lack replicas without it.
-    #[must_use]
     pub fn alter_member(
         &self,
         id: &str,
@@ -49,7 +48,6 @@ impl Store {
     /// # Errors
     /// `InvalidArgument` if a majority of the voters and all ephemeral members are still reachable. If `maybe_applied` is set, the new era
     /// may have begun.
-    #[must_use]
     pub fn recover(&self) -> BoxFuture<'static, Result<()>> {
         self.run(AdminOperation::Recover {})
     }
@@ -59,7 +57,6 @@ impl Store {
     ///
     /// # Errors
     /// `VersionMismatch` if a member still has the previous release.
-    #[must_use]
     pub fn finish_upgrade(&self) -> BoxFuture<'static, Result<()>> {
         self.run(AdminOperation::FinishUpgrade {})
     }
@@ -78,7 +75,6 @@ impl Store {
     ///
     /// # Errors
     /// `Timeout` with the number of partitions left, and the notes of the status.
-    #[must_use]
     pub fn moved(&self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         let store = self.clone();
         Box::pin(async move {

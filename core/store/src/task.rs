@@ -118,7 +118,6 @@ impl Task {
     /// # Errors
     /// The error of the task, `Canceled`, `Timeout` with the progress, or `Closed`. `QuorumUnavailable` if the
     /// member that ran the task is gone; the task may have completed.
-    #[must_use]
     pub fn wait(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = Arc::clone(&self.store);
         let watch = Arc::clone(&self.watch);
@@ -148,7 +147,6 @@ impl Task {
     ///
     /// # Errors
     /// `Timeout`, `Closed`, or `QuorumUnavailable` if the member that runs the task does not answer.
-    #[must_use]
     pub fn cancel(&self) -> BoxFuture<'static, Result<()>> {
         let Self { store, watch, stop } = self.clone();
         Box::pin(async move {
@@ -212,7 +210,6 @@ impl Store {
     ///
     /// # Errors
     /// If the deadline has passed, the operation may have started (`maybe_applied`).
-    #[must_use]
     pub fn start_task(&self, operation: AdminOperation) -> BoxFuture<'static, Result<Task>> {
         match &operation {
             AdminOperation::Backup(options) => return self.backup(options.clone()),
@@ -248,7 +245,6 @@ impl Store {
     }
 
     /// Opens a task by id, even if another store has started it.
-    #[must_use]
     pub fn task(&self, id: TaskId) -> BoxFuture<'static, Result<Task>> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
@@ -268,7 +264,6 @@ impl Store {
     /// Compares all copies of an eventual bucket, or of all of them, and repairs the differences. The task
     /// waits for members that are down. Strong buckets need no repair: their leaders keep all replicas up to
     /// date.
-    #[must_use]
     pub fn repair(&self, bucket: Option<&str>) -> BoxFuture<'static, Result<Task>> {
         self.start_task(AdminOperation::Repair {
             bucket: bucket.map(str::to_owned),
@@ -277,7 +272,6 @@ impl Store {
 
     /// Drops a bucket with all its data. Requests fail as soon as this returns. The task ends when every
     /// member has deleted its data, including members that are down now.
-    #[must_use]
     pub fn drop_bucket(&self, name: &str) -> BoxFuture<'static, Result<Task>> {
         self.start_task(AdminOperation::DropBucket {
             name: name.to_owned(),
@@ -289,7 +283,6 @@ impl Store {
     ///
     /// Requires `force` if the member is up, or if the other reachable members may lack some of its data. That
     /// data is then lost.
-    #[must_use]
     pub fn remove(&self, node_id: &str, force: bool) -> BoxFuture<'static, Result<Task>> {
         self.start_task(AdminOperation::Remove {
             node_id: node_id.to_owned(),
@@ -298,7 +291,6 @@ impl Store {
     }
 
     /// Changes the settings of a bucket. All members apply them within a second.
-    #[must_use]
     pub fn alter_bucket(
         &self,
         name: &str,

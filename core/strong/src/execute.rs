@@ -50,7 +50,7 @@ pub(crate) struct Rules {
 /// The new records of a transaction, sorted by key. `None` deletes the key. Version 0 stands for that of the batch.
 /// Most transactions change one key, for which a tree would allocate a kilobyte.
 #[derive(PartialEq, Eq, Default, Debug)]
-pub(crate) struct WriteSet(pub(crate) SmallVec<[(Bytes, Option<Record>); 1]>);
+pub(crate) struct WriteSet(pub(crate) SmallVec<(Bytes, Option<Record>), 1>);
 
 impl WriteSet {
     pub(crate) fn find(&self, key: &Bytes) -> Result<usize, usize> {

@@ -43,7 +43,7 @@ struct Applied {
 #[derive(Default)]
 struct Group<'a> {
     batch: Batch,
-    shards: SmallVec<[(MutexGuard<'a, State>, &'a Update); 4]>,
+    shards: SmallVec<(MutexGuard<'a, State>, &'a Update), 4>,
     /// The number of answers before those of this group.
     first: usize,
 }
@@ -199,7 +199,7 @@ impl Receiver {
 
     fn apply(&self, updates: &[Update]) -> Result<Applied> {
         // Find all shards before one is locked, because loading one takes other locks.
-        let shards: SmallVec<[_; 4]> = updates
+        let shards: SmallVec<_, 4> = updates
             .iter()
             .map(|update| self.replicas.shard(update.shard))
             .collect();
@@ -342,8 +342,8 @@ mod tests {
             committed: Time(0),
             replicated: Time(0),
             page: None,
-            batches: smallvec::smallvec![BatchInfo::new(at(version), [key.clone()].iter(), None)],
-            records: smallvec::smallvec![(key, Some(Bytes::from_static(b"record")))],
+            batches: [BatchInfo::new(at(version), [key.clone()].iter(), None)].into(),
+            records: [(key, Some(Bytes::from_static(b"record")))].into(),
             large_outcomes: Vec::new(),
         }
     }

@@ -65,9 +65,9 @@ pub(crate) fn record(shard: ShardId, generation: u64, user: &[u8]) -> Bytes {
 }
 
 /// The same for a lookup. A short key needs no allocation.
-pub(crate) fn lookup(shard: ShardId, generation: u64, user: &[u8]) -> SmallVec<[u8; 128]> {
-    let mut key = SmallVec::from_slice(&prefix(shard, generation, RECORDS));
-    key.extend_from_slice(user);
+pub(crate) fn lookup(shard: ShardId, generation: u64, user: &[u8]) -> SmallVec<u8, 128> {
+    let mut key = SmallVec::from(&prefix(shard, generation, RECORDS));
+    key.extend(user);
     key
 }
 

@@ -62,7 +62,7 @@ pub struct Leading {
     pub(crate) is_paused: bool,
     /// A majority of each set must agree. There are two sets while the owners change (joint
     /// consensus).
-    sets: SmallVec<[Nodes; 1]>,
+    sets: SmallVec<Nodes, 1>,
     /// The next owners, as long as they are learners: they receive all batches, but no majority of them is needed.
     learners: Option<Nodes>,
     /// The records of the batches that are not committed. With them, an update can end after any of these batches.
@@ -75,7 +75,7 @@ pub struct Leading {
     pub(crate) advanced: Option<tokio::time::Instant>,
     /// The version up to which the leader's own replica is durable.
     stored: Time,
-    followers: SmallVec<[Follower; 2]>,
+    followers: SmallVec<Follower, 2>,
     /// The other owners that may hold a read lease. No batch is committed without them.
     holders: Holders,
     /// The version up to which all batches are committed.
@@ -217,11 +217,11 @@ impl Leading {
         term: Term,
         first: Time,
         before: Position,
-        mut sets: SmallVec<[Nodes; 1]>,
+        mut sets: SmallVec<Nodes, 1>,
         elected_ms: u64,
     ) -> Self {
         let me = term.leader;
-        let mut followers: SmallVec<[Follower; 2]> = SmallVec::new();
+        let mut followers: SmallVec<Follower, 2> = SmallVec::new();
         for node in sets.iter().flatten().filter(|node| **node != me) {
             if followers.iter().all(|follower| follower.node != *node) {
                 followers.push(Follower {
@@ -495,7 +495,7 @@ impl Leading {
             if let [first, second, third] = &set[..] {
                 return Some(median(value(first), value(second), value(third)));
             }
-            let mut values: SmallVec<[T; 8]> = set.iter().map(value).collect();
+            let mut values: SmallVec<T, 8> = set.iter().map(value).collect();
             values.sort_unstable();
             values.into_iter().nth_back(majority(set.len()) - 1)
         };

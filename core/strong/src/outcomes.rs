@@ -88,7 +88,7 @@ struct Entry {
     log: u64,
     version: Time,
     /// The encoded outcome. That of a put needs no allocation.
-    outcome: SmallVec<[u8; 16]>,
+    outcome: SmallVec<u8, 16>,
 }
 
 /// The outcomes of the batches in the log of one replica.
@@ -322,7 +322,7 @@ impl ShardOutcomes {
             return;
         };
         let version = info.position().version;
-        let outcome = SmallVec::from_slice(outcome);
+        let outcome = SmallVec::from(outcome);
         let mut table = self.all.0.lock();
         let second = table.second;
         let since = table.kept_since();

@@ -35,7 +35,7 @@ struct Peer {
     node: NodeNumber,
     /// Its usual round trip. `None` if it is unlikely to answer.
     latency: OnceCell<Option<Duration>>,
-    reads: SmallVec<[Read; 1]>,
+    reads: SmallVec<Read, 1>,
     /// The shards in which it is marked as busy for this message.
     updates: Vec<Queued>,
 }

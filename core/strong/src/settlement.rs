@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 pub(crate) struct Settlement(Arc<Mutex<State>>);
 
 /// The result of each waiter, in their order. `None` if it still waits.
-type Results = SmallVec<[Option<Result<()>>; 1]>;
+type Results = SmallVec<Option<Result<()>>, 1>;
 
 #[derive(Debug, Default)]
 struct State {

@@ -54,8 +54,8 @@ fn update(shard: &Shard, since: Position, version: u64, page: Option<Page>) -> U
         committed: Time(0),
         replicated: Time(0),
         page: page.map(Box::new),
-        batches: smallvec::smallvec![info],
-        records: smallvec::smallvec![(Bytes::from_static(b"k"), None)],
+        batches: [info].into(),
+        records: [(Bytes::from_static(b"k"), None)].into(),
         large_outcomes: Vec::new(),
     }
 }

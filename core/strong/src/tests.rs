@@ -388,12 +388,13 @@ async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
         committed: Time(0),
         replicated: Time(0),
         page: None,
-        batches: smallvec::smallvec![BatchInfo::new(
+        batches: [BatchInfo::new(
             Position { term, version },
             [key.clone()].iter(),
             None,
-        )],
-        records: smallvec::smallvec![(
+        )]
+        .into(),
+        records: [(
             key,
             Some(
                 record::Record {
@@ -403,7 +404,8 @@ async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
                 }
                 .encode(),
             ),
-        )],
+        )]
+        .into(),
         large_outcomes: Vec::new(),
     };
     strong.receiver.update(&[update]).await.unwrap();
@@ -610,7 +612,7 @@ async fn only_a_leader_refuses_a_time_that_is_far_ahead() {
             [Call::put("n", "", Expiry::Never)],
         )
     };
-    let transactions = smallvec::smallvec![ahead.clone()];
+    let transactions = [ahead.clone()].into();
     let request = Transact::new(bucket.id, topology.epoch, 0, transactions);
     let deadline = strong.replicas.deps.env.deadline(Duration::from_secs(20));
     let before_election = strong

@@ -273,10 +273,10 @@ pub(super) fn read_short_list<T>(
     items_max: usize,
     item_bytes_min: usize,
     mut item: impl FnMut(&mut Reader) -> Result<T>,
-) -> Result<SmallVec<[T; 1]>> {
+) -> Result<SmallVec<T, 1>> {
     let count = read_length(reader, items_max, item_bytes_min)?;
     if count == 1 {
-        return Ok(SmallVec::from_buf([item(reader)?]));
+        return Ok(SmallVec::from([item(reader)?]));
     }
     let mut items = SmallVec::with_capacity(count);
     for _ in 0..count {

@@ -58,13 +58,13 @@ const UPDATE_BYTES_MIN: usize = 1 + 6 + 20 + 4 * 8 + 2 * 4;
 pub struct BatchInfo {
     position: Position,
     /// The entry of one short key needs no allocation.
-    encoded: SmallVec<[u8; 112]>,
+    encoded: SmallVec<u8, 112>,
 }
 
 /// The batches of an update. Most have one.
-pub type Batches = SmallVec<[BatchInfo; 1]>;
+pub type Batches = SmallVec<BatchInfo, 1>;
 /// Keys with their records, or `None` for a deleted one.
-pub type Records = SmallVec<[(Bytes, Option<Bytes>); 1]>;
+pub type Records = SmallVec<(Bytes, Option<Bytes>), 1>;
 
 /// Takes a replica from one log position to another. An update without changes only asks whether
 /// the replica still follows this leader.
@@ -170,7 +170,7 @@ impl Clone for BatchInfo {
     fn clone(&self) -> Self {
         Self {
             position: self.position,
-            encoded: SmallVec::from_slice(&self.encoded),
+            encoded: SmallVec::from(self.encoded.as_slice()),
         }
     }
 }
@@ -199,7 +199,7 @@ impl BatchInfo {
             }
             Self {
                 position,
-                encoded: SmallVec::from_slice(out),
+                encoded: SmallVec::from(out.as_slice()),
             }
         })
     }
@@ -274,7 +274,7 @@ impl BatchInfo {
         let (position, encoded) = reader.spanned(Self::check)?;
         Ok(Self {
             position,
-            encoded: SmallVec::from_slice(encoded),
+            encoded: SmallVec::from(encoded),
         })
     }
 

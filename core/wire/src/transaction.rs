@@ -120,7 +120,7 @@ pub struct Transaction {
 }
 
 /// The transactions of a batch.
-pub type Transactions = SmallVec<[Transaction; 1]>;
+pub type Transactions = SmallVec<Transaction, 1>;
 
 /// A batch of independent transactions for one node. They share a frame, a write to the log and a confirmation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -188,7 +188,7 @@ pub enum Answer {
 }
 
 /// The answers to a batch, in the order of its transactions.
-pub type Answers = SmallVec<[Answer; 1]>;
+pub type Answers = SmallVec<Answer, 1>;
 
 impl RequestId {
     /// This id for a client with this token. Requests without an id stay without one.
@@ -489,7 +489,7 @@ fn read_items<T, const N: usize>(
     reader: &mut Reader,
     room: &mut usize,
     mut read: impl FnMut(&mut Reader) -> Result<T>,
-) -> Result<SmallVec<[T; N]>> {
+) -> Result<SmallVec<T, N>> {
     let count = read_count(reader, room)?;
     let mut items = SmallVec::with_capacity(count);
     for _ in 0..count {

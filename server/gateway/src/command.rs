@@ -195,7 +195,7 @@ static OWN: &[Command] = &[
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Command> {
     // No command has a longer name, so a huge one is not copied.
-    let lower: SmallVec<[u8; 24]> = name.iter().take(24).map(u8::to_ascii_lowercase).collect();
+    let lower: SmallVec<u8, 24> = name.iter().take(24).map(u8::to_ascii_lowercase).collect();
     let at = COMMANDS
         .binary_search_by(|command| command.name.as_bytes().cmp(&lower))
         .ok()?;

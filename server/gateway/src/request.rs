@@ -10,7 +10,7 @@ pub use ringkeep_commands::number;
 use smallvec::SmallVec;
 
 /// A command name and its arguments; never empty.
-pub type Request = SmallVec<[Bytes; 4]>;
+pub type Request = SmallVec<Bytes, 4>;
 
 /// Maximum length of an inline command or a length line, as in Redis.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -91,7 +91,7 @@ pub struct Parser {
     /// Length of the next argument, once it is known.
     length: Option<usize>,
     /// Positions of the parsed arguments.
-    spans: SmallVec<[(usize, usize); 4]>,
+    spans: SmallVec<(usize, usize), 4>,
 }
 
 impl Parser {

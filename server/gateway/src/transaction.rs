@@ -428,7 +428,7 @@ mod tests {
 
     #[tokio::test]
     async fn empty_arguments_count_towards_the_size_of_a_transaction() {
-        let request = Request::from_elem(Bytes::new(), QUEUE_BYTES_MAX / size_of::<Bytes>());
+        let request = smallvec::from_elem(Bytes::new(), QUEUE_BYTES_MAX / size_of::<Bytes>());
         assert!(
             queue()
                 .add(command::find(b"del").unwrap(), &request)

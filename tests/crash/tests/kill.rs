@@ -1,8 +1,6 @@
 //! Kills a writing process with `kill -9` repeatedly on the same directory. No acknowledged write is lost,
 //! with either durability setting. `RINGKEEP_KILLS` sets the number of kills (default 10).
 
-#![expect(clippy::unwrap_used, reason = "a test ends at the first surprise")]
-
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};

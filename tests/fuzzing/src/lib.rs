@@ -4,6 +4,9 @@
 use proptest::collection::vec;
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof};
 use proptest::sample::{Index, select};
+// Only their features are needed: see Cargo.toml.
+use {crossbeam_utils as _, enum_dispatch as _, napi_derive as _, prost as _};
+use {pyo3_macros as _, rand as _, ringkeep_base as _, smallvec as _};
 
 /// Runs this number of cases in tests whose cases take long, unless `PROPTEST_CASES` sets another.
 pub fn cases(cases: u32) -> ProptestConfig {

@@ -5,7 +5,7 @@
 mod some_runs;
 
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 /// A fault, the end of one, or an operator's command.
 #[derive(Clone, PartialEq, Eq, Debug)]

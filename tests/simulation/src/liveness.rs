@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use ringkeep::{BucketSettings, Kind, Replicas, Result, Store};
 use ringkeep_base::settings::Durability;
 

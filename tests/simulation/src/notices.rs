@@ -30,7 +30,6 @@ impl Subscriber for Collector {
         metadata.target() == "ringkeep::deployment"
     }
 
-    #[expect(clippy::print_stdout, reason = "a failure shows the log before it")]
     fn event(&self, event: &Event<'_>) {
         event.record(&mut |_: &Field, text: &dyn Debug| {
             let line = format!("{} {text:?}", event.metadata().level());

@@ -92,7 +92,7 @@ impl DiskFaults {
         let less = |left: u64| left.checked_sub(1);
         ends && self
             .refused_recoveries
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, less)
             .is_ok()
     }
 }

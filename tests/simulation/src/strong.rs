@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use ringkeep::{BucketSettings, Replicas, Result, Settings};
 use ringkeep_base::env::Env;
 use ringkeep_base::settings::Durability;

@@ -2,7 +2,7 @@
 //! writes. Pure; the client performs the actions.
 
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use crate::history::{Key, Space};
 

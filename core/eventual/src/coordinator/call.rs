@@ -28,7 +28,7 @@ use ringkeep_wire::{Request, Response};
 const LISTING: Duration = Duration::from_millis(50);
 
 /// The content of each reply, in the order of their arrival.
-pub(super) type Replies<T> = SmallVec<[(NodeNumber, T); 3]>;
+pub(super) type Replies<T> = SmallVec<(NodeNumber, T), 3>;
 
 /// Accepts the reply of a replica that has stored a record.
 pub(super) fn applied(response: Response) -> Result<(), Response> {

@@ -57,7 +57,7 @@ impl Group {
 /// The replies that a request needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Requirement {
-    pub(super) groups: SmallVec<[Group; 1]>,
+    pub(super) groups: SmallVec<Group, 1>,
     pub(super) sloppy: bool,
 }
 
@@ -77,7 +77,7 @@ impl Requirement {
         from: NodeNumber,
     ) -> Result<Self> {
         level.validate(name, &bucket.n)?;
-        let mut groups: SmallVec<[Group; 1]> = SmallVec::new();
+        let mut groups: SmallVec<Group, 1> = SmallVec::new();
         let sets = topology.replica_set(partition, bucket).sets();
         let counts = topology.replica_set(partition, bucket).counts();
         for (set, (owners, n)) in sets.into_iter().zip(counts).enumerate() {
@@ -108,7 +108,7 @@ impl Requirement {
         self.owners().contains(&node)
     }
 
-    pub(super) fn strict(groups: SmallVec<[Group; 1]>) -> Self {
+    pub(super) fn strict(groups: SmallVec<Group, 1>) -> Self {
         Self {
             groups,
             sloppy: false,
@@ -258,7 +258,7 @@ fn groups_of(
     topology: &Topology,
     owners: Nodes,
     from: NodeNumber,
-) -> SmallVec<[Group; 1]> {
+) -> SmallVec<Group, 1> {
     let local_dc = data_centre(topology, from);
     let local = || -> Nodes {
         owners
@@ -267,7 +267,7 @@ fn groups_of(
             .filter(|node| data_centre(topology, *node) == local_dc)
             .collect()
     };
-    let single_group = |owners: Nodes, needed| smallvec::smallvec![Group::strict(owners, needed)];
+    let single_group = |owners: Nodes, needed| [Group::strict(owners, needed)].into();
     let count = owners.len();
     match level {
         Level::Count(needed) => single_group(owners, needed.into()),
@@ -291,7 +291,7 @@ fn data_centre(topology: &Topology, node: NodeNumber) -> Option<&str> {
         .map(|member| member.location.data_centre())
 }
 
-fn each_data_centre(topology: &Topology, owners: &Nodes) -> SmallVec<[Group; 1]> {
+fn each_data_centre(topology: &Topology, owners: &Nodes) -> SmallVec<Group, 1> {
     let mut groups: BTreeMap<Option<&str>, Nodes> = BTreeMap::new();
     for node in owners {
         groups
@@ -371,7 +371,7 @@ pub(super) mod tests {
             ..Group::strict(nodes(&[1, 2, 3]), needed)
         };
         Requirement {
-            groups: smallvec::smallvec![group],
+            groups: [group].into(),
             sloppy: true,
         }
     }

@@ -171,7 +171,7 @@ impl Count for Tally {
                 next.push(node);
             }
         }
-        self.asked.extend_from_slice(&next);
+        self.asked.extend(&next);
         next
     }
 

@@ -286,7 +286,7 @@ impl Fallbacks {
         let reduce = |counted: u64| Some(counted.saturating_sub(bytes));
         let (Ok(counted) | Err(counted)) =
             held.bytes
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, reduce);
+                .try_update(Ordering::AcqRel, Ordering::Acquire, reduce);
         self.bytes.fetch_sub(bytes.min(counted), Ordering::AcqRel);
     }
 

@@ -62,7 +62,6 @@ impl Attached {
     /// # Errors
     /// The same as for `Node::open`. `Locked` if the process that has the directory lets no other attach within
     /// `timeout_ms`.
-    #[must_use]
     pub fn open(settings: Settings, env: Env) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             // Otherwise this process could attach, but never take over.
@@ -82,7 +81,6 @@ impl Attached {
     ///
     /// # Errors
     /// The same as for `open`.
-    #[must_use]
     pub fn open_by(
         settings: Settings,
         env: Env,

@@ -10,7 +10,6 @@ use ringkeep_ring::shard::Term;
 use ringkeep_strong::{Progress, Updating};
 use ringkeep_wire::Handled;
 use ringkeep_wire::Hello;
-use smallvec::smallvec;
 use tracing::Span;
 
 use super::responses::boxed;
@@ -313,9 +312,10 @@ fn begin_here(core: &NodeCore, batch: &Transact) -> Result<Begun> {
         trace,
     };
     let refuse = |response| match response {
-        Response::StaleEpoch { epoch } | Response::NotOwner { epoch } => {
-            Ok(smallvec![Answer::Moved(epoch); batch.transactions.len()])
-        }
+        Response::StaleEpoch { epoch } | Response::NotOwner { epoch } => Ok(smallvec::from_elem(
+            Answer::Moved(epoch),
+            batch.transactions.len(),
+        )),
         other => Response::into_result(other).map(|_| Answers::new()),
     };
     let topology = match core.checks.accept(route) {
@@ -478,9 +478,10 @@ pub(crate) fn answer_batch(
             leader: core.serving()?.number,
             now: trusted_time(core),
         };
-        return Ok(Handled::Now(Response::Transacted(
-            smallvec![Answer::Transacted(time); batch.transactions.len()],
-        )));
+        return Ok(Handled::Now(Response::Transacted(smallvec::from_elem(
+            Answer::Transacted(time),
+            batch.transactions.len(),
+        ))));
     }
     if batch.forward || !from_member && !batch.is_shared {
         let core = Arc::clone(core);

@@ -14,7 +14,7 @@ use ringkeep_wire::strong::{
     Answer, Answers, Early, Sender, Transacted, Transaction, Transactions,
 };
 use ringkeep_wire::{Request, Response};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 pub(super) enum Attempt<'a> {
@@ -27,7 +27,7 @@ pub(super) enum Attempt<'a> {
 pub(super) struct Frame {
     in_flight: Option<InFlight>,
     /// The partition of each transaction, and the term that this node has named as its sender.
-    senders: SmallVec<[(PartitionId, Option<Term>); 1]>,
+    senders: SmallVec<(PartitionId, Option<Term>), 1>,
     deadline: Deadline,
 }
 
@@ -198,7 +198,7 @@ impl Frame {
     }
 
     fn failed(&self, error: Error) -> Answers {
-        smallvec![Answer::Failed(error); self.senders.len()]
+        smallvec::from_elem(Answer::Failed(error), self.senders.len())
     }
 }
 

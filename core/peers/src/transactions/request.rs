@@ -1,7 +1,7 @@
 //! A request to a strong bucket, and its results.
 
 use ringkeep_wire::strong::RequestId;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::request::Caller;
 use crate::retry::{self, Naming};
@@ -48,7 +48,7 @@ pub struct TransactRequest {
 
 /// The end of each transaction of a request, in their order.
 #[derive(Debug)]
-pub struct TransactResults(pub SmallVec<[Result<Transacted>; 1]>);
+pub struct TransactResults(pub SmallVec<Result<Transacted>, 1>);
 
 impl TransactResults {
     /// The result of a request with one transaction.
@@ -118,7 +118,7 @@ impl TransactRequest {
     ) -> Self {
         Self::of(
             shard.bucket,
-            smallvec![Transaction::new(shard.partition, calls)],
+            [Transaction::new(shard.partition, calls)].into(),
             deadline,
             trace,
         )

@@ -66,15 +66,15 @@ pub(crate) fn hash_of(name: &[u8]) -> u32 {
 }
 
 /// Two parts as one key or value. A short one needs no allocation.
-pub(crate) fn joined(first: &[u8], second: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut joined = SmallVec::from_slice(first);
-    joined.extend_from_slice(second);
+pub(crate) fn joined(first: &[u8], second: &[u8]) -> SmallVec<u8, 64> {
+    let mut joined = SmallVec::from(first);
+    joined.extend(second);
     joined
 }
 
 /// The place of a name. It is valid until the names change.
 pub(crate) struct Name {
-    key: SmallVec<[u8; 64]>,
+    key: SmallVec<u8, 64>,
     cursor: Cursor,
     is_stale: bool,
 }

@@ -125,7 +125,7 @@ impl Faults {
         let left = self
             .planted
             .exhausted
-            .fetch_update(set, fetch, |left| left.checked_sub(1));
+            .try_update(set, fetch, |left| left.checked_sub(1));
         let too_many_files = if cfg!(windows) { 4 } else { 24 };
         left.map_or(Ok(()), |_| {
             Err(io::Error::from_raw_os_error(too_many_files))

@@ -218,11 +218,11 @@ pub(crate) struct MemoryTable {
 /// The locked shards of a batch.
 pub(super) struct Locked<'a> {
     table: &'a MemoryTable,
-    hashes: SmallVec<[u64; 4]>,
+    hashes: SmallVec<u64, 4>,
     /// One bit for each locked shard.
     numbers: u32,
     /// In the order of the shards.
-    guards: SmallVec<[MutexGuard<'a, Shard>; 4]>,
+    guards: SmallVec<MutexGuard<'a, Shard>, 4>,
 }
 
 impl MemoryTable {

@@ -27,7 +27,6 @@ const TRANSACTIONS_MAX: usize = 8;
 const FREED_PAGES_MAX: u64 = 64;
 
 /// Writes strong records of an archive with these buckets to the buckets of the same names. It can be repeated.
-#[must_use]
 pub fn load_archived(
     store: &Store,
     buckets: &[BucketSettings],

@@ -73,7 +73,6 @@ impl Store {
     /// task has succeeded. The task ends if this store closes.
     ///
     /// The task fails with `InvalidArgument` if the target has an archive or a backup.
-    #[must_use]
     pub fn backup(&self, mut options: BackupOptions) -> BoxFuture<'static, Result<Task>> {
         options.secret = options.secret.or_else(|| self.secret_of_archive());
         let archive = open_archive(&options.target, options.secret.as_ref(), self.env());
@@ -87,7 +86,6 @@ impl Store {
     ///
     /// It checks all selected data before it changes anything. It fails with `Corruption` if that is damaged, and with
     /// `InvalidArgument` if a bucket has data and `replace` is not set.
-    #[must_use]
     pub fn restore(&self, mut options: RestoreOptions) -> BoxFuture<'static, Result<Task>> {
         options.secret = options.secret.or_else(|| self.secret_of_archive());
         options.source = options

@@ -21,7 +21,6 @@ impl Store {
     /// # Errors
     /// `InvalidArgument` if the cluster has no archive, and `Timeout`. `Corruption` if a recovery may have lost a
     /// write of this store since its last successful wait. From then on, only `wait_archived_since` can succeed.
-    #[must_use]
     pub fn wait_archived(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         self.wait_archived_since(0, timeout)
     }
@@ -31,7 +30,6 @@ impl Store {
     ///
     /// # Errors
     /// The same, and `InvalidArgument` for a time in the future.
-    #[must_use]
     pub fn wait_archived_since(
         &self,
         since_ms: u64,

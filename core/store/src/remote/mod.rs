@@ -54,7 +54,6 @@ impl Client {
     /// # Errors
     /// `InvalidArgument` for an invalid connection string, and for `consistency` or `sloppy` if the default
     /// bucket is strong. `QuorumUnavailable` with a reason per address, or if they lead to different clusters.
-    #[must_use]
     pub fn connect(uri: &str, env: Env) -> BoxFuture<'static, Result<Self>> {
         let options = ConnectOptions::parse(uri);
         Box::pin(async move {

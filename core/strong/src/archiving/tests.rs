@@ -85,8 +85,8 @@ impl History {
             committed: Time(0),
             replicated: Time(0),
             page: None,
-            batches: smallvec::smallvec![BatchInfo::new(position, [key.clone()].iter(), None)],
-            records: smallvec::smallvec![self.record(key)],
+            batches: [BatchInfo::new(position, [key.clone()].iter(), None)].into(),
+            records: [self.record(key)].into(),
             large_outcomes: Vec::new(),
         }
     }

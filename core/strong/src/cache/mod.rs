@@ -172,7 +172,7 @@ impl Caches {
         let take = |room: u64| room.checked_sub(bytes);
         let taken = self
             .disk_room
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take);
         if taken.is_err() {
             self.lacks_disk_room.store(true, Ordering::Relaxed);
             let text = "the disk is nearly full, and the rest is for buckets that are no caches: write more slowly, or \

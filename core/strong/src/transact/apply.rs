@@ -5,7 +5,6 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 
 use ringkeep_base::capacity::Share;
-use smallvec::smallvec;
 
 use super::{Leader, Run, is_load, is_only};
 use crate::append::Appended;
@@ -231,7 +230,7 @@ impl Leader {
                 Outcome::Done { .. } | Outcome::Forgotten { .. } if cancels => {
                     Some(Outcome::Done {
                         version: None,
-                        replies: smallvec![Reply::Ok],
+                        replies: [Reply::Ok].into(),
                     })
                 }
                 _ if cancels => None,

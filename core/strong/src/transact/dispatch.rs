@@ -70,7 +70,7 @@ impl Leader {
         if is_lone_call && is_new_write && is_small(transaction) && leading.may_defer(backlog) {
             self.replicator.deferred.add(shard, leading);
             quorum = match early_sender {
-                Some(sender) => Some(Nodes::from_slice(&[sender.node])),
+                Some(sender) => Some(Nodes::from([sender.node])),
                 None => run.ready.nearest_quorum(leading),
             };
         }

@@ -17,7 +17,7 @@ use ringkeep_peers::{current, gone};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::strong::{Answer, Answers, Transact, Transaction, Transactions};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub struct Progress {
     /// The transactions that need an election, or another wait before they can run.
     pub(super) later: Vec<usize>,
     /// In the order of the waiters of `settlement`.
-    waiting: SmallVec<[Waiting; 1]>,
+    waiting: SmallVec<Waiting, 1>,
     settlement: Option<Settlement>,
 }
 
@@ -156,7 +156,7 @@ impl Leader {
         {
             if progress.shards == Shards::Unshared {
                 // It could be passed on after its wait.
-                return smallvec![Answer::NotLeader(self.deps.number)];
+                return [Answer::NotLeader(self.deps.number)].into();
             }
             Box::pin(waiters::await_signals(
                 &self.deps.env,
@@ -244,7 +244,7 @@ impl Leader {
             _ => u32::try_from(room.reply_bytes / later.len()).unwrap_or(u32::MAX),
         };
         let alone = |index: &usize| {
-            let transactions = smallvec![request.transactions[*index].clone()];
+            let transactions = [request.transactions[*index].clone()].into();
             self.lead_and_transact(
                 Transact {
                     reply_bytes_max,
@@ -349,7 +349,7 @@ impl Leader {
                 .loads()
                 .check_loaded(shard.partition, shard.bucket)?;
         }
-        let transactions: Transactions = smallvec![Transaction::new(shard.partition, calls)];
+        let transactions: Transactions = [Transaction::new(shard.partition, calls)].into();
         self.lead_and_transact(
             Transact::new(shard.bucket, Default::default(), 0, transactions),
             deadline,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::merkle::{MerkleRequest, MerkleResponse, Regions, Root, RootState, TreeRoot};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
@@ -154,7 +154,7 @@ pub(super) fn any_request(epoch: Epoch, seed: u64) -> MerkleRequest {
         partition,
         bucket,
         bits: random.random(),
-        indexes: list(random, Rng::random),
+        indexes: list(random, RngExt::random),
     };
     match random.random_range(0..5) {
         0 => MerkleRequest::Roots {
@@ -213,7 +213,9 @@ pub(super) fn any_response(seed: u64) -> MerkleResponse {
         },
         2 => MerkleResponse::Sums {
             counts,
-            sums: random.random::<bool>().then(|| list(random, Rng::random)),
+            sums: random
+                .random::<bool>()
+                .then(|| list(random, RngExt::random)),
         },
         _ => MerkleResponse::Leaves {
             counts,

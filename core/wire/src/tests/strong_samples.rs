@@ -3,7 +3,7 @@
 use crate::feed::{FeedAction, FeedPage, FeedRequest, Published, Topic};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::listing::{Listed, Listing};
 use crate::strong::{

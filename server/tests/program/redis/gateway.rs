@@ -489,8 +489,8 @@ async fn a_client_with_a_large_pipeline_does_not_block_others() {
     };
     // All tasks share one thread.
     let others = async {
-        for turn in 1_usize.. {
-            turns.set(turn);
+        loop {
+            turns.update(|turns| turns + 1);
             tokio::task::yield_now().await;
         }
     };

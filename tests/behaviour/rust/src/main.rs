@@ -1,6 +1,5 @@
 //! Runs the behaviour suite in Rust: `cargo test -p ringkeep-behaviour [PART OF A NAME]`.
 //! `tests/behaviour/README.md` specifies the cases.
-#![expect(clippy::print_stdout, reason = "a runner talks to whoever started it")]
 #![expect(
     clippy::disallowed_methods,
     reason = "the runner is outside every simulation: real time, real waiting"

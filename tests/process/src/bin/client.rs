@@ -153,10 +153,6 @@ async fn answer(work: &Arc<Work>, line: &str) -> Result<String, Failure> {
     })
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "a program that is spoken with by lines"
-)]
 fn main() -> Result<(), Failure> {
     let uri = std::env::args().nth(1).ok_or("usage: client URI")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()

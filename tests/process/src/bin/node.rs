@@ -132,10 +132,6 @@ async fn answer(node: &Node, held: &mut Option<Lock>, line: &str) -> Result<Stri
     })
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "a program that is spoken with by lines"
-)]
 fn main() -> Result<(), Failure> {
     let mut arguments = std::env::args().skip(1);
     let mut next = || arguments.next().ok_or("usage: node DIRECTORY LISTEN SEEDS");

@@ -2,7 +2,7 @@
 //! does not affect the others.
 
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use super::{Extent, Fault, Timed};
 

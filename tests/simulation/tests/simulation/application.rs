@@ -101,7 +101,6 @@ fn random_faults_reveal_planted_bugs_in_collections() {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "the harness shows the log of a seed")]
 fn all_seeds_pass(run: fn(u64) -> Report, seeds: Range<u64>) {
     if let Some(seed) = number("RINGKEEP_SEED") {
         let report = run(seed);

@@ -87,7 +87,6 @@ async fn close_all(app: &Deployment, order: Order) {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "a failure shows the steps before it")]
 fn close_in_each_order(tune: fn(&mut Settings)) {
     for replicas in [1, 3, 5] {
         Deployment::run_archived(u64::from(replicas), replicas, tune, async |app| {

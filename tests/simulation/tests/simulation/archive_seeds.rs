@@ -207,7 +207,6 @@ async fn take(app: &Deployment, step: Step) {
 }
 
 /// Returns the history of the application, and the names and sizes of all objects.
-#[expect(clippy::print_stdout, reason = "a failure shows the steps before it")]
 fn run(seed: u64, rounds: u32) -> String {
     let replicas = 3 + u32::try_from(seed % 3).unwrap();
     Deployment::run_archived(

@@ -1,7 +1,5 @@
 //! Tests with simulated clusters: scripted scenarios and random schedules.
 
-#![expect(clippy::unwrap_used, reason = "a test ends at the first surprise")]
-
 mod application;
 mod archive;
 mod archive_costs;

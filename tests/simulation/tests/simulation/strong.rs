@@ -57,7 +57,6 @@ fn local_reads_are_linearizable_under_faults() {
 }
 
 /// Returns the share of local reads among the answers.
-#[expect(clippy::print_stdout, reason = "shows the log of a seed")]
 fn all_seeds_pass(run: fn(u64) -> Report, seeds: Range<u64>) -> f64 {
     let bug = named_bug();
     if let Some(seed) = number("RINGKEEP_SEED") {
@@ -513,7 +512,6 @@ fn a_counter_counts_each_call_once_although_answers_are_lost() {
 }
 
 /// Increments `n` by a transaction or an update, which calls `read` once it has the number.
-#[expect(clippy::unwrap_used, reason = "a test ends at the first surprise")]
 async fn count(
     jobs: &Bucket,
     updates: bool,

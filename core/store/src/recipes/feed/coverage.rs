@@ -187,7 +187,7 @@ impl Coverage {
     /// Advances `complete` after a page.
     pub(super) fn advance(&mut self) {
         let trusted = self.links.values().filter(|link| link.is_trusted);
-        let mut heard: smallvec::SmallVec<[Instant; 8]> = trusted.map(|link| link.heard).collect();
+        let mut heard: smallvec::SmallVec<Instant, 8> = trusted.map(|link| link.heard).collect();
         heard.sort_unstable();
         // Even without the `spare` slowest members, each covered partition has a majority.
         if let Some(heard) = heard.get(self.spare) {

@@ -42,7 +42,6 @@ pub struct Mirror {
 impl Bucket {
     /// Copies the keys with a prefix into memory, and keeps them current, as a [watch](Bucket::watch) does. Ends once
     /// the copy is complete. While the cluster is away, the mirror keeps its values.
-    #[must_use]
     pub fn mirror(&self, options: MirrorOptions) -> BoxFuture<'static, Result<Mirror>> {
         let bucket = self.clone();
         let MirrorOptions {

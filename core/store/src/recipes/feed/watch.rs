@@ -35,7 +35,6 @@ impl Bucket {
     /// between keys. The watch keeps the name and the version of each of its keys in memory.
     ///
     /// After a restore from the archive, the watch returns the restored state of its keys, which may be older.
-    #[must_use]
     pub fn watch(&self, options: WatchOptions) -> BoxFuture<'static, Result<Watch>> {
         let bucket = self.clone();
         let WatchOptions {
