@@ -4,7 +4,7 @@ import { EventEmitter } from 'node:events'
 import type { Store } from './index.js'
 
 /**
- * A storage adapter for Keyv: `new Keyv({ store: new KeyvStore(db, 'cache') })`. Keys start with the
+ * A storage adapter for Keyv 5 and 6: `new Keyv({ store: new KeyvStore(db, 'cache') })`. Keys start with the
  * namespace, and `clear` deletes all keys with this prefix. Keep Keyv's option `useKeyPrefix` enabled,
  * otherwise `clear` finds nothing.
  *

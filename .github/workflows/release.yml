@@ -31,7 +31,7 @@ jobs:
             3.11
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - run: rustup target add ${{ matrix.target }} && rustup component add llvm-tools
       - if: contains(matrix.target, 'windows')
         run: sudo apt-get update && sudo apt-get install --yes gcc-mingw-w64-x86-64-win32
@@ -70,7 +70,7 @@ jobs:
           python-version: "3.11"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: actions/download-artifact@v5
         with:
           name: x86_64-pc-windows-gnu
@@ -110,7 +110,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5
         with:
-          node-version: 24
+          node-version: 26
       - uses: actions/download-artifact@v5
         with:
           merge-multiple: true

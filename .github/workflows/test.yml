@@ -18,7 +18,7 @@ jobs:
           python-version: "3.11"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       # Installs the linters, SeaweedFS and the runtimes below.
       - uses: mamba-org/setup-micromamba@v2
       - run: make lint
@@ -55,7 +55,7 @@ jobs:
           python-version: "3.11"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - run: cargo test -p ringkeep-platform -p ringkeep-crash -p ringkeep-behaviour
       - run: python -m pip install --constraint scripts/requirements.txt ./python pytest
       - run: pytest python/tests/test_portable.py python/tests/test_behaviour.py

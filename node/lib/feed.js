@@ -5,7 +5,6 @@
 const { TimeoutError } = require('./errors.js')
 const { canceled, now, run, signalOf } = require('./operations.js')
 const { checkNames, milliseconds } = require('./options.js')
-const { dispose } = require('./strong.js')
 
 const DONE = Object.freeze({ value: undefined, done: true })
 /** The items of each kind of feed. */
@@ -80,7 +79,7 @@ class Feed {
     return this
   }
 
-  [dispose]() {
+  [Symbol.dispose]() {
     this.close()
   }
 }

@@ -6,7 +6,6 @@ const { isUtf8 } = require('node:buffer')
 const { checkBytes, json } = require('./codec.js')
 const { native, now, run, signalOf } = require('./operations.js')
 const { checkNames, milliseconds } = require('./options.js')
-const { dispose } = require('./strong.js')
 
 class Mirror {
   #native
@@ -79,7 +78,7 @@ class Mirror {
     this.#decoded.clear()
   }
 
-  [dispose]() {
+  [Symbol.dispose]() {
     this.close()
   }
 }

@@ -9,7 +9,7 @@ const { afterRetry, invalid } = require('./errors.js')
 const { loop, native, now, run, signalOf } = require('./operations.js')
 const options = require('./options.js')
 const { prepare } = require('./replica.js')
-const { asyncDispose, traceparentOf } = require('./strong.js')
+const { traceparentOf } = require('./strong.js')
 
 const CONCURRENCY = 8
 /** The time between two looks at the running jobs. */
@@ -302,7 +302,7 @@ class Claim {
     await run((id) => (delay === 0 && this.#isStopped() ? this.#native.stop(id) : this.#native.release(id, delay)))
   }
 
-  [asyncDispose]() {
+  [Symbol.asyncDispose]() {
     return failUnlessEnded(this, 'its worker has left the block without ending the job')
   }
 }

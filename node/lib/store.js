@@ -14,7 +14,6 @@ const { hold, loop, native: addon, now, release, run, signalOf } = require('./op
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
 const { Queue } = require('./queue.js')
 const { guardProbes, prepare, replicas } = require('./replica.js')
-const { asyncDispose } = require('./strong.js')
 
 const DEFAULT_BUCKET = 'default'
 
@@ -54,7 +53,7 @@ class Store extends Bucket {
     await run((id) => this.#native.close(id, timeout))
   }
 
-  [asyncDispose]() {
+  [Symbol.asyncDispose]() {
     return this.close()
   }
 }

@@ -6,9 +6,6 @@ const { invalid } = require('./errors.js')
 const { now, run } = require('./operations.js')
 const { checkNames, milliseconds } = require('./options.js')
 
-const dispose = Symbol.dispose ?? Symbol.for('Symbol.dispose')
-const asyncDispose = Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')
-
 /** One run of a transaction's function. Its operations may overlap. */
 class Transaction {
   #native
@@ -93,7 +90,7 @@ class Lock {
     return run((id) => this.#native.release(id))
   }
 
-  [asyncDispose]() {
+  [Symbol.asyncDispose]() {
     return this.release()
   }
 
@@ -117,4 +114,4 @@ async function holding(held, fn, end) {
   return result
 }
 
-module.exports = { Transaction, Lock, holding, traceparentOf, dispose, asyncDispose }
+module.exports = { Transaction, Lock, holding, traceparentOf }

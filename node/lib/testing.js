@@ -8,7 +8,6 @@ const { invalid } = require('./errors.js')
 const { loop, run } = require('./operations.js')
 const { checkNames, milliseconds, pathText } = require('./options.js')
 const { Node, client } = require('./store.js')
-const { asyncDispose } = require('./strong.js')
 
 class TestCluster {
   #native
@@ -73,7 +72,7 @@ class TestCluster {
     await run((id) => this.#native.close(id))
   }
 
-  [asyncDispose]() {
+  [Symbol.asyncDispose]() {
     return this.close()
   }
 

@@ -490,6 +490,7 @@ def build_images(options):
         build("app:1", example)
         scene = shutil.copytree(HERE / "image", Path(directory, "scene"))
         shutil.copy(shutil.which("node"), scene)
+        shutil.copy(subprocess.check_output(["cc", "-print-file-name=libatomic.so.1"], text=True).strip(), scene)
         archives = options.packages.resolve().glob("*.tgz")
         subprocess.run(["npm", "install", "--offline", "--prefix", scene, *archives], stdout=log, stderr=log, check=True)
         build(IMAGE, scene)

@@ -2,6 +2,7 @@
 
 import keyvTestSuite, { keyvIteratorTests } from '@keyv/test-suite'
 import Keyv from 'keyv'
+import { Keyv as Keyv6 } from 'keyv6'
 import * as vitest from 'vitest'
 import { TestCluster } from '../../index.js'
 import { KeyvStore } from '../../keyv.js'
@@ -39,4 +40,17 @@ vitest.test('a get that fails emits an error event of Keyv', async () => {
   await keyv.set('k', 2)
   vitest.expect(await keyv.get('k')).toBeUndefined()
   vitest.expect(errors).toEqual(['RINGKEEP_CONFLICT'])
+})
+
+// The suite has no release for Keyv 6.
+vitest.test.for([Keyv, Keyv6])('the namespaces of a bucket stay apart (%#)', async (Cache) => {
+  const [users, pages] = ['users', 'pages'].map((namespace) => new Cache({ store: store(), namespace }))
+  await users.set('k', 'Ada', 600_000)
+  await pages.set('k', 'Home')
+  vitest.expect(await users.getMany(['k', 'other'])).toEqual(['Ada', undefined])
+  vitest.expect(await Array.fromAsync(users.iterator())).toEqual([['k', 'Ada']])
+  await users.clear()
+  vitest.expect(await users.has('k')).toBe(false)
+  vitest.expect(await pages.get('k')).toBe('Home')
+  vitest.expect(await pages.delete('k')).toBe(true)
 })
