@@ -16,7 +16,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, I
 from contextlib import suppress
 from inspect import isawaitable
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
 
 from . import _ringkeep, _types
 from ._admin import AioClusterAdmin as ClusterAdmin
@@ -401,7 +401,7 @@ class StrongBucket(_CommonBucket[T]):
         key = frozen_key(key)
         found = await settled(self._native._get_or_lock(key, compute, ttl, wait))
         if not isinstance(found, _ringkeep.Lock):
-            return cast(T, found)
+            return found
         try:
             value = compute()
             if isawaitable(value):

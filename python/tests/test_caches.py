@@ -163,7 +163,7 @@ for megabytes in range(256):
         db.put_many((f"{megabytes}:{part}", os.urandom(10_000)) for part in range(100))
     except ringkeep.errors.PartialFailure as error:
         # A compaction has taken the last bytes before the cache was asked again.
-        assert "full" in str(error)
+        assert {each.code for each in error.errors.values()} == {"STORAGE_FULL"}
     try:
         db.bucket("pages").put("page", "small")
     except ringkeep.errors.StorageFull:
