@@ -67,7 +67,7 @@ pub(crate) fn record(shard: ShardId, generation: u64, user: &[u8]) -> Bytes {
 /// The same for a lookup. A short key needs no allocation.
 pub(crate) fn lookup(shard: ShardId, generation: u64, user: &[u8]) -> SmallVec<u8, 128> {
     let mut key = SmallVec::from(&prefix(shard, generation, RECORDS));
-    key.extend(user);
+    key.extend_from_slice_copy(user);
     key
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn hash_of(name: &[u8]) -> u32 {
 /// Two parts as one key or value. A short one needs no allocation.
 pub(crate) fn joined(first: &[u8], second: &[u8]) -> SmallVec<u8, 64> {
     let mut joined = SmallVec::from(first);
-    joined.extend(second);
+    joined.extend_from_slice_copy(second);
     joined
 }
 
