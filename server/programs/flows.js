@@ -82,7 +82,8 @@ const FLOWS = {
   },
 
   async 'connect-redis'() {
-    const store = new (require('connect-redis').RedisStore)({ client: await createClient({ url }).connect() })
+    const { RedisStore } = await import('connect-redis')
+    const store = new RedisStore({ client: await createClient({ url }).connect() })
     const call = (method, ...rest) => promisify((...all) => void store[method](...all))(...rest)
     await call('set', 'id', { user: 'ada', cookie: {} })
     await killLeader()
