@@ -456,11 +456,13 @@ impl Resolved {
         Ok(sloppy)
     }
 
-    /// Converts a record to the result of `read`.
+    /// Converts a record to the result of `read`. It has siblings only if the key has a value.
     pub(crate) fn entry(&self, key: Bytes, record: Option<&Record>, now: u64) -> Entry {
         let mut siblings = Vec::new();
         let mut shown = None;
-        if let Some(record) = record {
+        if let Some(record) = record
+            && self.has_value(record, now)
+        {
             let winner = record.shown(now).map(|sibling| sibling.dot);
             for sibling in record.live(now) {
                 if let Payload::Value(bytes) = &sibling.payload {
