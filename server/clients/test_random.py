@@ -170,6 +170,8 @@ SCRIPTS = [
     "local n = 1 for i = 1, 25 do n = n * i end return n .. ' ' .. 4294967296 * 4294967296 .. ' ' .. tonumber('1700000000000') * 0x1000",
     "return {5 % 0 ~= 5 % 0, 1e-3 * 2e+3, .5 * 4, bit.bswap(0x12345678), select(2, 'a', 'b'), string.char(65), ('abc'):byte(-1)}",
     "local a = math.floor(2 ^ 32 + 0.5) return '1700000000000' * '10000000' .. ' ' .. a * a .. ' ' .. -'3' + '0x10' - '1' % '2' .. ('inf' + 1)",
+    "local a, b = cmsgpack.unpack(cmsgpack.pack(4e9, -4e9)) local c, d = bit.bor(2e9, 0), math.modf(4e9) return a * a .. b * b .. c * c * c .. d * d",
+    "redis.setresp(3) redis.call('zadd', 'large', 4e9, 'a') local a = redis.call('zscore', 'large', 'a').double return a * a .. ''",
     "local t = {1, 2, 3} table.remove(t, 1.5) table.insert(t, 1.5, 7) return {t, cjson.decode('[-Infinity]')[1] < 0}",
     "return {('abc'):byte(1.5, 2.5), string.char(65.5), select(1.5, 'a'), select('#', 1, 2), table.concat({1, 2, 3}, 4 / 2, 1.5, 2.5)}",
     "return {string.find('a5b5', 10 / 2, 2.5), string.match('a5', 10 / 2), math.random(1.5), math.random(2.5, 2.5), math.ldexp(1, 2.5)}",

@@ -4,7 +4,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 use rmp::{Marker, decode, encode};
 
 use super::budget::Budget;
-use super::values::{array_length, number, sorted_pairs};
+use super::values::{array_length, sorted_pairs};
 use crate::float::truncate;
 
 /// Deeper tables are packed as nil, as in Redis.
@@ -128,12 +128,12 @@ impl<'a> Parser<'a> {
             | Marker::I8
             | Marker::I16
             | Marker::I32
-            | Marker::I64 => Value::Integer(self.read(decode::read_int)?),
+            | Marker::I64 => Value::Number(self.read(decode::read_int::<i64, _>)? as f64),
             Marker::U8 | Marker::U16 | Marker::U32 | Marker::U64 => {
-                number(self.read(decode::read_int::<u64, _>)? as f64)
+                Value::Number(self.read(decode::read_int::<u64, _>)? as f64)
             }
-            Marker::F32 => number(self.read(decode::read_f32)?.into()),
-            Marker::F64 => number(self.read(decode::read_f64)?),
+            Marker::F32 => Value::Number(self.read(decode::read_f32)?.into()),
+            Marker::F64 => Value::Number(self.read(decode::read_f64)?),
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 let length = self.read(decode::read_str_len)?;
                 self.string(length)?

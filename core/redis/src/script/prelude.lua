@@ -69,6 +69,10 @@ local ceil, strings = math.ceil, getmetatable('')
 local function double(value) return G.tonumber(value) or error('attempt to perform arithmetic on a ' .. type(value) .. ' value', 3) end
 function math.floor(value) return floor(value) + 0.0 end
 function math.ceil(value) return ceil(value) + 0.0 end
+function math.modf(value)
+  local integer, fraction = modf(value)
+  return integer + 0.0, fraction
+end
 function strings.__add(one, other) return double(one) + double(other) end
 function strings.__sub(one, other) return double(one) - double(other) end
 function strings.__mul(one, other) return double(one) * double(other) end
@@ -326,29 +330,32 @@ end
 
 local function unsigned(value) return tobit(value) & 0xFFFFFFFF end
 
+-- A script gets doubles, because integers would wrap around.
+local function signed(value) return tobit(value) + 0.0 end
+
 local function folding(combine)
   return function(result, ...)
     for _, value in next, { ... } do result = combine(tobit(result), tobit(value)) end
-    return tobit(result)
+    return signed(result)
   end
 end
 
 local function rotate(value, count)
-  return tobit((unsigned(value) << (count & 31) | unsigned(value) >> (-count & 31)) & 0xFFFFFFFF)
+  return signed((unsigned(value) << (count & 31) | unsigned(value) >> (-count & 31)) & 0xFFFFFFFF)
 end
 
 bit = {
-  tobit = tobit,
+  tobit = signed,
   band = folding(function(one, other) return one & other end),
   bor = folding(function(one, other) return one | other end),
   bxor = folding(function(one, other) return one ~ other end),
-  bnot = function(value) return ~tobit(value) end,
-  lshift = function(value, count) return tobit(unsigned(value) << (tobit(count) & 31) & 0xFFFFFFFF) end,
-  rshift = function(value, count) return tobit(unsigned(value) >> (tobit(count) & 31)) end,
-  arshift = function(value, count) return tobit(value) // (1 << (tobit(count) & 31)) end,
+  bnot = function(value) return signed(~tobit(value)) end,
+  lshift = function(value, count) return signed(unsigned(value) << (tobit(count) & 31) & 0xFFFFFFFF) end,
+  rshift = function(value, count) return signed(unsigned(value) >> (tobit(count) & 31)) end,
+  arshift = function(value, count) return signed(tobit(value) // (1 << (tobit(count) & 31))) end,
   rol = function(value, count) return rotate(value, tobit(count)) end,
   ror = function(value, count) return rotate(value, -tobit(count)) end,
-  bswap = function(value) return (unpack_number('<i4', pack_number('>i4', tobit(value)))) end,
+  bswap = function(value) return signed(unpack_number('<i4', pack_number('>i4', tobit(value)))) end,
   tohex = function(value, digits)
     digits = tobit(digits or 8)
     return digits == 0 and '' or sub(format(digits < 0 and '%08X' or '%08x', unsigned(value)), -math.abs(digits))

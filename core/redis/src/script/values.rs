@@ -9,16 +9,6 @@ use ringkeep_commands::{FoundValue, Reply};
 /// The most levels of tables in a result. Messages between nodes allow a few more.
 const DEPTH_MAX: usize = 12;
 
-/// A number as Lua 5.1 would show it: without a fraction if it has none.
-pub(super) fn number(number: f64) -> Value {
-    // Doubles are exact up to 2^53, which is a little above 9e15.
-    if number.fract() == 0.0 && number.abs() < 9e15 {
-        Value::Integer(truncate(number))
-    } else {
-        Value::Number(number)
-    }
-}
-
 /// The text of an error.
 pub(super) fn text_of(value: &Value) -> String {
     let Some(text) = value.as_string().map(mlua::LuaString::as_bytes) else {
@@ -85,7 +75,7 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, resp3: bool) -> mlua::Result<Value
         Reply::Error(text) => tagged("err", lua.pack(text)?),
         Reply::ValueError(error) => tagged("err", lua.pack(error.text())?),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
-        Reply::Double(text) => tagged("double", number(text.parse().unwrap_or(f64::NAN))),
+        Reply::Double(text) => tagged("double", Value::Number(text.parse().unwrap_or(f64::NAN))),
         Reply::Bulk(bytes) | Reply::Value(FoundValue { value: bytes, .. }) => {
             lua.create_string(bytes).map(Value::String)
         }
