@@ -86,7 +86,7 @@ class KeyvStore extends EventEmitter {
 
 /** The prefix that Keyv adds to the keys of a namespace. */
 function prefixOf(namespace) {
-  return namespace === undefined ? undefined : `${namespace}:`
+  return namespace === undefined ? '' : `${namespace}:`
 }
 
 module.exports = { KeyvStore }

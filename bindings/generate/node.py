@@ -63,6 +63,8 @@ def method(operation: Operation) -> str:
     if named := operation.node_options:
         copy = f"const {{ {', '.join(map(declared.pop, named))} }} = options.checkObject(o)"
         given[-1] = given[-1].replace("[", "[" + "".join(f"'{name}', " for name in named))
+    if operation.has_range and operation.writes:
+        copy = "options.checkBounds(o)"
     if operation.result is RESULTS["integer"]:
         finish = "".join(f"typeof {name} === 'bigint' ? BigInt : " for name in integers(operation)) + "Number"
     if operation.result is RESULTS["entry"]:

@@ -173,6 +173,7 @@ class Bucket {
 
   clear(o) {
     return attempt(() => {
+      options.checkBounds(o)
       const start = (id) => native.bucketClear(this.#native, id, ...options.scanOptions(o))
       return run(start, signalOf(o), this.#view.codec)
     })

@@ -183,6 +183,14 @@ function scanOptions(options) {
   return [json, BOUNDS.map((name) => (options?.[name] === undefined ? '' : checkBytes(name, options[name])))]
 }
 
+/** Throws if a bound is given as `undefined`. Such a mistake must not delete all keys. */
+function checkBounds(options) {
+  if (options === undefined) return
+  checkObject(options)
+  const missing = BOUNDS.find((name) => name in options && options[name] === undefined)
+  if (missing !== undefined) throw invalid(`${missing} is undefined: give it a value, or leave it out`)
+}
+
 /** Checks a duration in milliseconds. */
 function duration(name, value) {
   if (typeof value === 'number' && value >= 0 && value <= Number.MAX_SAFE_INTEGER) return value
@@ -212,6 +220,7 @@ function integer(name, value) {
 }
 
 module.exports = {
+  checkBounds,
   checkNames,
   checkObject,
   readOptions,

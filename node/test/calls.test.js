@@ -173,6 +173,14 @@ describe('promises', () => {
     }
   })
 
+  test('clear_refuses_a_bound_that_is_undefined', async () => {
+    await db.put('kept', 'value')
+    for (const bound of ['prefix', 'start', 'end']) {
+      await assert.rejects(db.clear({ [bound]: undefined }), new RegExp(`${bound} is undefined`))
+    }
+    assert.equal(String(await db.get('kept')), 'value')
+  })
+
   test('an_unknown_option_is_named', async () => {
     await assert.rejects(db.get('k', { colour: 1 }), /unknown option "colour"/)
     await assert.rejects(db.clear(Promise.resolve({ prefix: 'tmp:' })), /not an object of class Promise/)
