@@ -35,6 +35,8 @@ function G.tonumber(value, base)
     return number and (sub(digits, 1, 1) == '-' and number + 0.0 or as_unsigned(number))
   end
   local number = tonumber(value)
+  -- As an integer, a text of `0x` and 16 or more digits can wrap around.
+  if number and type(value) == 'string' and #value >= 18 then number = tonumber(value .. '.0') or number end
   return number and number + 0.0 or UNUSUAL[value]
 end
 
@@ -76,22 +78,30 @@ end
 function strings.__add(one, other) return double(one) + double(other) end
 function strings.__sub(one, other) return double(one) - double(other) end
 function strings.__mul(one, other) return double(one) * double(other) end
-function strings.__mod(one, other) return double(one) % double(other) end
 function strings.__unm(value) return -double(value) end
 
 function G.tostring(value) return tostring(text(value)) end
 
--- `a .. __join .. b` first joins the marker and b. Nothing else runs until a follows.
-local join, right = {}, nil
-__join = setmetatable(join, {
+-- In `a .. __right .. b` and `a % __right ^ b`, the marker first takes b. Nothing else runs until a follows.
+local marker, right = {}, nil
+
+local function take_right(_, operand)
+  right = operand
+  return marker
+end
+
+__right = setmetatable(marker, {
   __metatable = false,
+  __pow = take_right,
   __concat = function(left, other)
-    if rawequal(left, join) then
-      right = other
-      return join
-    end
+    if rawequal(left, marker) then return take_right(left, other) end
     if type(right) == 'table' then return left .. right end
     return text(left) .. text(right)
+  end,
+  __mod = function(left)
+    if type(right) == 'table' then return left % right end
+    local dividend, divisor = double(left), double(right)
+    return dividend - dividend // divisor * divisor
   end,
 })
 
@@ -133,7 +143,7 @@ end
 -- Finalizers, `__close` and weak tables cause work that no hook can end. A script could add them to a metatable later,
 -- so tables get a private copy with the harmless events. Only `__index` follows later changes, as classes need.
 local EVENTS = {
-  '__add', '__call', '__div', '__eq', '__le', '__lt', '__metatable', '__mod', '__mul', '__newindex',
+  '__add', '__call', '__div', '__eq', '__le', '__lt', '__metatable', '__mul', '__newindex',
   '__pow', '__sub', '__tostring', '__unm',
 }
 local getmetatable = getmetatable
@@ -143,10 +153,12 @@ function G.setmetatable(target, meta)
   if rawget(meta, '__gc') ~= nil then error('__gc is not available', 2) end
   local copy = { [EVENTS] = meta }
   for _, event in next, EVENTS do copy[event] = rawget(meta, event) end
-  local own_join = rawget(meta, '__concat')
-  copy.__concat = own_join and function(left, other)
-    if rawequal(other, join) then other = right end
-    return own_join(left, other)
+  for _, event in next, { '__concat', '__mod' } do
+    local own = rawget(meta, event)
+    copy[event] = own and function(left, other)
+      if rawequal(other, marker) then other = right end
+      return own(left, other)
+    end
   end
   function copy.__index(own, key)
     local index = rawget(meta, '__index')
@@ -294,7 +306,7 @@ local function replace(replacement, matched, ...)
 end
 
 function string.gsub(subject, pattern, replacement, most)
-  subject, pattern = tostring(text(subject)), text(pattern)
+  subject, pattern, most = tostring(text(subject)), text(pattern), most and whole(most)
   if sub(pattern, 1, 1) == '^' and (not most or most > 1) then most = 1 end
   local parts, copied, at, count = {}, 0, 1, 0
   while at <= #subject + 1 and (not most or count < most) do
@@ -317,6 +329,7 @@ function string.format(template, ...)
     if kind ~= '%' then
       at = at + 1
       if kind == 's' then values[at] = text(values[at]) end
+      if kind == 'q' then values[at] = text(values[at]) .. '' end
       if search('cdiouxX', kind, 1, true) then values[at] = whole(values[at]) end
     end
   end
@@ -324,8 +337,9 @@ end
 
 -- The libraries of Redis
 
+-- As in Redis, the sum rounds to even, and leaves the result in the lowest bits of a double.
 local function tobit(value)
-  return ((floor(value + 0.5) & 0xFFFFFFFF) ~ 0x80000000) - 0x80000000
+  return (unpack_number('<i4', pack_number('<d', value + 0x1.8p52)))
 end
 
 local function unsigned(value) return tobit(value) & 0xFFFFFFFF end

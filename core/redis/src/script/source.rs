@@ -3,10 +3,12 @@
 //! The integers of Lua 5.4 wrap around, but Lua 5.1 has only doubles. So `7` becomes `7.0`.
 //!
 //! Lua 5.4 joins the result of `10 / 2` to a string as `5.0`, which would change keys. So each `..` gets an operand
-//! in between, whose metamethod formats numbers as Lua 5.1 does. Lua 5.1 also accepts unknown escapes in strings.
+//! in between, whose metamethod formats numbers as Lua 5.1 does. So does each `%`, because the two versions compute
+//! remainders differently: `-6 % 3` would be `-0`. Lua 5.1 also accepts unknown escapes in strings.
 
-/// Replaces `..`. The prelude defines the name.
-const JOIN: &[u8] = b" .. __join .. ";
+/// Replace `..` and `%`. The prelude defines the name.
+const JOIN: &[u8] = b" .. __right .. ";
+const REMAINDER: &[u8] = b"%__right^";
 
 /// The most names, numbers and strings of a script. Compiling cannot be interrupted, and its time can grow with the
 /// square of their number.
@@ -159,6 +161,11 @@ pub(super) fn adapt(source: &[u8]) -> Option<Vec<u8>> {
                 rest = after;
                 continue;
             }
+            [b'%', after @ ..] => {
+                out.extend_from_slice(REMAINDER);
+                rest = after;
+                continue;
+            }
             [b'-', b'-', after @ ..] => {
                 2 + long_length(after).unwrap_or_else(|| line_length(after))
             }
@@ -184,7 +191,7 @@ mod tests {
         let adapted = |text: &str| String::from_utf8(adapt(text.as_bytes()).unwrap()).unwrap();
         for same in [
             "f(...)",
-            "'a..b'",
+            "'a..b%c'",
             r#""\"..\\" -- it's .."#,
             "[=[ ]] .. ]=]",
             "--[[ '\n.. ]] a[b[c1]] .5 1e-3 2.5",
@@ -194,8 +201,9 @@ mod tests {
         }
         assert_eq!(
             adapted("#!lua flags=no-writes\n'\\.'..a"),
-            "\n'.' .. __join .. a"
+            "\n'.' .. __right .. a"
         );
+        assert_eq!(adapted("a%-b"), "a%__right^-b");
         assert_eq!(adapted("7-0xFE-1"), "7.0 -0xFE.0 -1.0 ");
         assert!(has_no_writes(b"#!lua flags=a,no-writes\n") && !has_no_writes(b"-- no-writes"));
     }
