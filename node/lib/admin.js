@@ -3,7 +3,7 @@
 // share.
 
 const { loop, run, now, signalOf } = require('./operations.js')
-const { bucketSettings, checkNames, checkObject, milliseconds, pathText } = require('./options.js')
+const { bucketSettings, checkDefined, checkNames, checkObject, milliseconds, pathText } = require('./options.js')
 const { typeName } = require('./codec.js')
 const { Events } = require('./inquiry.js')
 const { invalid } = require('./errors.js')
@@ -70,6 +70,7 @@ class ClusterAdmin {
 
   async restore(source, o = {}) {
     checkNames(o, ['at', 'bucket', 'prefix', 'into', 'replace', 'dryRun', 'secret', 'signal'])
+    if (o.replace) checkDefined(o, ['at', 'bucket', 'prefix', 'into'])
     const { at, dryRun, signal, ...rest } = o
     if (at !== undefined && !(at instanceof Date && at.getTime() >= 0)) throw invalid(`at must be a valid Date, not ${typeName(at)}`)
     for (const name of ['bucket', 'prefix', 'into', 'secret']) {

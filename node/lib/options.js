@@ -91,12 +91,29 @@ function tlsFiles(tls) {
   return Object.fromEntries(Object.entries(tls).map(([name, file]) => [name, withoutUrl(file)]))
 }
 
-/** Throws unless the options are an object. */
+/** Throws unless the options are an object that has them as its own fields. Others would be ignored. */
 function checkObject(options) {
   // A promise, a map or a pattern has no entries of its own, and would pass for no options at all.
   const tag = Object.prototype.toString.call(options)
-  if (tag === '[object Object]' || tag === '[object Module]') return options
-  throw invalid(`options must be an object, not ${typeName(options)}`)
+  if (tag !== '[object Object]' && tag !== '[object Module]') throw invalid(`options must be an object, not ${typeName(options)}`)
+  const inherited = fieldOf(Object.getPrototypeOf(options))
+  if (inherited !== undefined) throw invalid(`the option ${inherited} is inherited, or a getter of a class: pass a plain object`)
+  return options
+}
+
+/** Returns the name of a field or a getter in a chain of prototypes, apart from the `Object.prototype` at its end. */
+function fieldOf(prototype) {
+  const parent = prototype && Object.getPrototypeOf(prototype)
+  if (parent === null) return undefined
+  const properties = Object.entries(Object.getOwnPropertyDescriptors(prototype))
+  const field = properties.find(([, { get, value }]) => get !== undefined || typeof value !== 'function')
+  return field?.[0] ?? fieldOf(parent)
+}
+
+/** Throws if one of these options is given as `undefined`. Such a mistake must not widen a deletion. */
+function checkDefined(options, names) {
+  const missing = names.find((name) => name in options && options[name] === undefined)
+  if (missing !== undefined) throw invalid(`${missing} is undefined: give it a value, or leave it out`)
 }
 
 /** Throws if a call does not support an option. */
@@ -183,12 +200,9 @@ function scanOptions(options) {
   return [json, BOUNDS.map((name) => (options?.[name] === undefined ? '' : checkBytes(name, options[name])))]
 }
 
-/** Throws if a bound is given as `undefined`. Such a mistake must not delete all keys. */
-function checkBounds(options) {
-  if (options === undefined) return
-  checkObject(options)
-  const missing = BOUNDS.find((name) => name in options && options[name] === undefined)
-  if (missing !== undefined) throw invalid(`${missing} is undefined: give it a value, or leave it out`)
+/** Checks the bounds of a deletion. */
+function checkBounds(options = {}) {
+  checkDefined(checkObject(options), BOUNDS)
 }
 
 /** Checks a duration in milliseconds. */
@@ -221,6 +235,7 @@ function integer(name, value) {
 
 module.exports = {
   checkBounds,
+  checkDefined,
   checkNames,
   checkObject,
   readOptions,

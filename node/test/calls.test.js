@@ -173,12 +173,32 @@ describe('promises', () => {
     }
   })
 
-  test('clear_refuses_a_bound_that_is_undefined', async () => {
+  test('a_deletion_refuses_a_bound_that_is_undefined', async () => {
     await db.put('kept', 'value')
     for (const bound of ['prefix', 'start', 'end']) {
       await assert.rejects(db.clear({ [bound]: undefined }), new RegExp(`${bound} is undefined`))
     }
+    for (const bound of ['at', 'bucket', 'prefix', 'into']) {
+      await assert.rejects(db.cluster.restore('backup', { replace: true, [bound]: undefined }), new RegExp(`${bound} is undefined`))
+    }
     assert.equal(String(await db.get('kept')), 'value')
+  })
+
+  test('an_inherited_option_is_refused_instead_of_ignored', async () => {
+    class Getter {
+      get ifAbsent() {
+        return true
+      }
+    }
+    class Field {
+      ifAbsent = true
+      describe() {}
+    }
+    await db.put('seat', 'Ada', new Field())
+    for (const options of [new Getter(), new (class extends Getter {})(), Object.create({ ifAbsent: true })]) {
+      await assert.rejects(db.put('seat', 'Bob', options), /ifAbsent is inherited/)
+    }
+    await assert.rejects(db.put('seat', 'Bob', new Field()), { code: 'RINGKEEP_CONDITION_FAILED' })
   })
 
   test('an_unknown_option_is_named', async () => {
