@@ -691,7 +691,8 @@ int rk_queue_fd(const rk_queue *q);
 /* Runs at most max callbacks on this thread and returns how many it ran. Never blocks. */
 size_t rk_queue_drain(rk_queue *q, size_t max);
 
-/* Frees a queue: cancels its pending operations and runs their callbacks on this thread. */
+/* Frees a queue: cancels its pending operations and runs their callbacks on this thread. If one of them starts
+   an operation on this queue, it gets RK_CLOSED. */
 void rk_queue_free(rk_queue *q);
 
 /* Like rk_get, but returns at once. If the status is not RK_OK, nothing was started and the callback does

@@ -2,10 +2,11 @@
 
 use std::ffi::{c_int, c_void};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{
-    Entry, Error, Op, Operation, Queue, Reply, Result, StoreHandle, Ticket, Wake, errors,
+    Entry, Error, ErrorKind, Op, Operation, Queue, Reply, Result, StoreHandle, Ticket, Wake, errors,
 };
 
 use crate::bucket::{get_operation, hand_over, rk_bucket, shown};
@@ -51,6 +52,7 @@ impl Started {
 pub struct rk_queue {
     queue: Arc<Queue>,
     store: StoreHandle,
+    is_being_freed: AtomicBool,
 }
 
 /// Completion callback. It runs exactly once, even if the operation is canceled: on the thread that drains
@@ -87,6 +89,7 @@ pub unsafe extern "C" fn rk_queue_open(
         out.give(rk_queue {
             queue,
             store: store.handle.clone(),
+            is_being_freed: AtomicBool::new(false),
         });
         Ok(errors::OK)
     };
@@ -113,14 +116,17 @@ pub unsafe extern "C" fn rk_queue_drain(q: *mut rk_queue, max: usize) -> usize {
     guard_or(0, || queue.map_or(0, |queue| queue.drain(max)))
 }
 
-/// Frees a queue: cancels its pending operations and runs their callbacks on this thread.
+/// Frees a queue: cancels its pending operations and runs their callbacks on this thread. If one of them starts
+/// an operation on this queue, it gets RK_CLOSED.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_queue_free(q: *mut rk_queue) {
     // SAFETY: guaranteed by this function's caller.
     if let Some(queue) = unsafe { q.as_ref() } {
         guard_or((), || {
-            queue.queue.cancel_and_drain();
+            queue.is_being_freed.store(true, Ordering::Release);
+            // A callback on another thread may still be starting an operation.
             queue.queue.wait_for_drains();
+            queue.queue.cancel_and_drain();
             queue.queue.close();
         });
     }
@@ -348,6 +354,9 @@ pub(crate) unsafe fn launch<
                 return Err(Error::invalid(
                     "the queue belongs to another store: open one for the store of this bucket",
                 ));
+            }
+            Some(queue) if queue.is_being_freed.load(Ordering::Acquire) => {
+                return Err(Error::new(ErrorKind::Closed, "the queue is being freed"));
             }
             Some(queue) => {
                 store.check()?;

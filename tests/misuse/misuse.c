@@ -493,6 +493,7 @@ int main(void) {
     { "nulls_in_queues_feeds_and_mirrors_are_refused", nulls_in_queues_feeds_and_mirrors_are_refused },
     { "wrong_arguments_of_waits_change_nothing", wrong_arguments_of_waits_change_nothing },
     { "a_canceled_wait_loses_nothing", a_canceled_wait_loses_nothing },
+    { "a_queue_that_is_being_freed_refuses_operations", a_queue_that_is_being_freed_refuses_operations },
     { "dead_jobs_are_listed_across_pages", dead_jobs_are_listed_across_pages },
     { "a_close_ends_all_waits", a_close_ends_all_waits },
     { "any_thread_may_call", any_thread_may_call },

@@ -59,6 +59,7 @@ void an_exit_hook_can_use_a_store(void);
 void nulls_in_queues_feeds_and_mirrors_are_refused(void);
 void wrong_arguments_of_waits_change_nothing(void);
 void a_canceled_wait_loses_nothing(void);
+void a_queue_that_is_being_freed_refuses_operations(void);
 void dead_jobs_are_listed_across_pages(void);
 void a_close_ends_all_waits(void);
 #endif

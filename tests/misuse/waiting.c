@@ -169,6 +169,33 @@ void a_canceled_wait_loses_nothing(void) {
   rk_store_free(s);
 }
 
+/* A reader of a feed, whose callback asks for the next message. */
+typedef struct { rk_feed *feed; rk_queue *queue; int calls; rk_status next; } reader;
+
+static void read_on(void *user, rk_status s, const rk_entry *entry, const rk_receipt *receipt, const rk_error *error) {
+  reader *r = user;
+  (void)s;
+  (void)entry;
+  (void)receipt;
+  (void)error;
+  r->calls++;
+  r->next = rk_feed_next_async(r->feed, -1, r->queue, read_on, r, NULL);
+}
+
+void a_queue_that_is_being_freed_refuses_operations(void) {
+  rk_store *s = memory();
+  rk_bucket *b = default_bucket(s);
+  reader r = { NULL, NULL, 0, RK_OK };
+  GIVES(RK_OK, rk_queue_open(s, &r.queue, &err));
+  GIVES(RK_OK, rk_subscribe(b, KEY, &r.feed, &err));
+  GIVES(RK_OK, rk_feed_next_async(r.feed, -1, r.queue, read_on, &r, NULL));
+  rk_queue_free(r.queue);
+  HOLDS(r.calls == 1 && r.next == RK_CLOSED);
+  rk_feed_free(r.feed);
+  rk_bucket_free(b);
+  rk_store_free(s);
+}
+
 void dead_jobs_are_listed_across_pages(void) {
   rk_store *s = memory();
   rk_bucket *b = default_bucket(s);
