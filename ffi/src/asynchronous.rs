@@ -127,6 +127,8 @@ pub unsafe extern "C" fn rk_queue_free(q: *mut rk_queue) {
             // A callback on another thread may still be starting an operation.
             queue.queue.wait_for_drains();
             queue.queue.cancel_and_drain();
+            // Meanwhile, `rk_close` may have taken a callback, which can still use the handle.
+            queue.queue.wait_for_drains();
             queue.queue.close();
         });
     }

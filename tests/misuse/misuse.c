@@ -494,6 +494,7 @@ int main(void) {
     { "wrong_arguments_of_waits_change_nothing", wrong_arguments_of_waits_change_nothing },
     { "a_canceled_wait_loses_nothing", a_canceled_wait_loses_nothing },
     { "a_queue_that_is_being_freed_refuses_operations", a_queue_that_is_being_freed_refuses_operations },
+    { "a_queue_outlives_a_callback_that_a_close_runs", a_queue_outlives_a_callback_that_a_close_runs },
     { "dead_jobs_are_listed_across_pages", dead_jobs_are_listed_across_pages },
     { "a_close_ends_all_waits", a_close_ends_all_waits },
     { "any_thread_may_call", any_thread_may_call },

@@ -60,6 +60,7 @@ void nulls_in_queues_feeds_and_mirrors_are_refused(void);
 void wrong_arguments_of_waits_change_nothing(void);
 void a_canceled_wait_loses_nothing(void);
 void a_queue_that_is_being_freed_refuses_operations(void);
+void a_queue_outlives_a_callback_that_a_close_runs(void);
 void dead_jobs_are_listed_across_pages(void);
 void a_close_ends_all_waits(void);
 #endif

@@ -2,6 +2,7 @@
 #define _POSIX_C_SOURCE 200809L
 #include <poll.h>
 #include <pthread.h>
+#include <stdatomic.h>
 
 #include "misuse.h"
 
@@ -194,6 +195,43 @@ void a_queue_that_is_being_freed_refuses_operations(void) {
   rk_feed_free(r.feed);
   rk_bucket_free(b);
   rk_store_free(s);
+}
+
+typedef struct { rk_store *store; pthread_t closer; atomic_int calls, is_freed, was_freed_early; } race;
+
+static void *close_store(void *store) {
+  rk_close(store, -1, NULL);
+  return NULL;
+}
+
+/* The first call lets a close on another thread take the second. That gives rk_queue_free time to return too early. */
+static void race_with_close(void *user, rk_status s, const rk_entry *entry, const rk_receipt *receipt, const rk_error *error) {
+  race *r = user;
+  (void)s;
+  (void)entry;
+  (void)receipt;
+  (void)error;
+  if (r->calls++ == 0) {
+    pthread_create(&r->closer, NULL, close_store, r->store);
+    for (int ms = 0; ms < WAIT_MS && r->calls == 1; ms++) poll(NULL, 0, 1);
+  } else {
+    poll(NULL, 0, 200);
+    r->was_freed_early = r->is_freed;
+  }
+}
+
+void a_queue_outlives_a_callback_that_a_close_runs(void) {
+  race r = { .store = memory() };
+  rk_bucket *b = default_bucket(r.store);
+  rk_queue *q = NULL;
+  GIVES(RK_OK, rk_queue_open(r.store, &q, &err));
+  for (int i = 0; i < 2; i++) GIVES(RK_OK, rk_get_async(b, KEY, NULL, q, race_with_close, &r, NULL));
+  rk_queue_free(q);
+  r.is_freed = 1;
+  pthread_join(r.closer, NULL);
+  HOLDS(r.calls == 2 && !r.was_freed_early);
+  rk_bucket_free(b);
+  rk_store_free(r.store);
 }
 
 void dead_jobs_are_listed_across_pages(void) {
