@@ -177,6 +177,8 @@ SCRIPTS = [
     "return {(pcall(function() return {} % 1 end)), (pcall(function() return 1 % nil end)), (pcall(function() return 'a' % 1 end))}",
     "return {bit.tobit(2.5), bit.tobit(-1.5), bit.tobit('7'), bit.tobit(1 / 0), bit.band(4000000007 * 16777619, -1), string.format('%q', 1)}",
     "return {tonumber('0x' .. ('f'):rep(16)) .. '', '0x1234567890abcdef1234' * 1 .. '', tonumber('1.0000000000000000e2'), ('abc'):gsub('.', '-', 1.9)}",
+    "local t = {} for i = 1, 200 do t[i] = ('%.0f'):format(tonumber(redis.sha1hex(i):sub(1, 15 + i % 4), 16)) end return t",
+    "return {tonumber('1' .. ('0'):rep(16), 16) .. '', tonumber(('z'):rep(300), 36) .. '', (pcall(bit.band, 7, nil))}",
     "local t = {1, 2, 3} table.remove(t, 1.5) table.insert(t, 1.5, 7) return {t, cjson.decode('[-Infinity]')[1] < 0}",
     "return {('abc'):byte(1.5, 2.5), string.char(65.5), select(1.5, 'a'), select('#', 1, 2), table.concat({1, 2, 3}, 4 / 2, 1.5, 2.5)}",
     "return {string.find('a5b5', 10 / 2, 2.5), string.match('a5', 10 / 2), math.random(1.5), math.random(2.5, 2.5), math.ldexp(1, 2.5)}",

@@ -23,7 +23,18 @@ local function text(value)
   return value
 end
 
-local function as_unsigned(integer) return integer < 0 and integer + 2.0 ^ 64 or integer + 0.0 end
+-- The lowest bit stays, so that the half is rounded like the whole.
+local function as_unsigned(integer) return integer < 0 and (integer >> 1 | integer & 1) * 2.0 or integer + 0.0 end
+
+-- Whether the digits exceed 64 bits, given the number to which they have wrapped around.
+local function overflows(digits, base, wrapped)
+  local estimate = 0.0
+  for at = 1, #digits do
+    local digit = tonumber(sub(digits, at, at), base)
+    if digit then estimate = estimate * base + digit end
+  end
+  return estimate - wrapped > 2.0 ^ 63
+end
 
 local UNUSUAL = { inf = 1 / 0, ['+inf'] = 1 / 0, ['-inf'] = -1 / 0 }
 
@@ -32,7 +43,10 @@ function G.tonumber(value, base)
     local digits = tostring(text(value))
     if base == 16 and lower(sub(digits, 1, 2)) == '0x' then digits = sub(digits, 3) end
     local number = tonumber(digits, base)
-    return number and (sub(digits, 1, 1) == '-' and number + 0.0 or as_unsigned(number))
+    if not number then return nil end
+    if sub(digits, 1, 1) == '-' then return number + 0.0 end
+    number = as_unsigned(number)
+    return overflows(digits, base, number) and 2.0 ^ 64 or number
   end
   local number = tonumber(value)
   -- As an integer, a text of `0x` and 16 or more digits can wrap around.
@@ -349,7 +363,8 @@ local function signed(value) return tobit(value) + 0.0 end
 
 local function folding(combine)
   return function(result, ...)
-    for _, value in next, { ... } do result = combine(tobit(result), tobit(value)) end
+    local values = pack(...)
+    for at = 1, values.n do result = combine(tobit(result), tobit(values[at])) end
     return signed(result)
   end
 end
