@@ -148,7 +148,7 @@ typedef struct rk_opts {
    the queue, or with queue NULL on a thread of the library, one at a time. entry or receipt is NULL unless
    the operation returns one. err is NULL unless it failed. With RK_CONDITION_FAILED, entry is the key's
    present entry. All pointers are borrowed until the callback returns. A callback may call every function
-   except rk_close and rk_store_free of its own store. */
+   except rk_close and rk_store_free of its own store. For rk_queue_free, see there. */
 typedef void (*rk_done)(void *user, rk_status s, const rk_entry *entry, const rk_receipt *receipt, const rk_error *err);
 
 /* The result of rk_rate_limit. */
@@ -692,7 +692,8 @@ int rk_queue_fd(const rk_queue *q);
 size_t rk_queue_drain(rk_queue *q, size_t max);
 
 /* Frees a queue: cancels its pending operations and runs their callbacks on this thread. If one of them starts
-   an operation on this queue, it gets RK_CLOSED. */
+   an operation on this queue, it gets RK_CLOSED. Waits for the queue's callbacks on other threads, so these
+   must not wait for the caller: for its mutex, or to free a queue or close a store whose callback it is in. */
 void rk_queue_free(rk_queue *q);
 
 /* Like rk_get, but returns at once. If the status is not RK_OK, nothing was started and the callback does

@@ -59,7 +59,7 @@ pub struct rk_queue {
 /// the queue, or with queue NULL on a thread of the library, one at a time. entry or receipt is NULL unless
 /// the operation returns one. err is NULL unless it failed. With RK_CONDITION_FAILED, entry is the key's
 /// present entry. All pointers are borrowed until the callback returns. A callback may call every function
-/// except rk_close and rk_store_free of its own store.
+/// except rk_close and rk_store_free of its own store. For rk_queue_free, see there.
 pub type rk_done = Option<
     unsafe extern "C" fn(
         user: *mut c_void,
@@ -117,7 +117,8 @@ pub unsafe extern "C" fn rk_queue_drain(q: *mut rk_queue, max: usize) -> usize {
 }
 
 /// Frees a queue: cancels its pending operations and runs their callbacks on this thread. If one of them starts
-/// an operation on this queue, it gets RK_CLOSED.
+/// an operation on this queue, it gets RK_CLOSED. Waits for the queue's callbacks on other threads, so these
+/// must not wait for the caller: for its mutex, or to free a queue or close a store whose callback it is in.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_queue_free(q: *mut rk_queue) {
     // SAFETY: guaranteed by this function's caller.
