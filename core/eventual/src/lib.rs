@@ -205,10 +205,14 @@ impl Eventual {
         }))
     }
 
-    /// The number of hints and fallback copies that this node holds for a member.
+    /// The number of hints and fallback copies that this node holds for each member.
     #[must_use]
-    pub fn pending_for(&self, member: NodeNumber) -> u64 {
-        self.context.hints.pending_for(member) + self.replica.fallbacks().pending_for(member)
+    pub fn pending_by_member(&self, topology: &Topology) -> BTreeMap<NodeNumber, u64> {
+        let mut pending = self.replica.fallbacks().pending_by_owner();
+        for member in topology.members.keys() {
+            *pending.entry(*member).or_default() += self.context.hints.pending_for(*member);
+        }
+        pending
     }
 
     /// Whether this node may be the only one with some writes, because other owners have not confirmed them.
@@ -232,11 +236,10 @@ impl Eventual {
         let is_near = |node: &NodeNumber| {
             !topology.is_removed(*node) && topology.data_centre_of(*node) == local_dc
         };
+        let copies = self.replica.fallbacks().pending_by_owner();
         let missed = |node| {
-            (
-                node,
-                self.context.hints.missed_by(node) + self.replica.fallbacks().pending_for(node),
-            )
+            let copies = copies.get(&node).copied().unwrap_or_default();
+            (node, self.context.hints.missed_by(node) + copies)
         };
         let local_members = topology.members.keys().copied().filter(is_near);
         local_members

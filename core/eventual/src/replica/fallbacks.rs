@@ -4,7 +4,7 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
@@ -84,6 +84,16 @@ impl Held {
             ending: false,
         }
     }
+}
+
+/// The owners known to lack some data of the copy in a slot.
+fn lacking_in(slot: &RwLock<Option<Held>>) -> Vec<NodeNumber> {
+    let owners =
+        |owners: Option<&BTreeSet<NodeNumber>>| owners.into_iter().flatten().copied().collect();
+    slot.read()
+        .as_ref()
+        .map(|held| held.with_lacking(owners))
+        .unwrap_or_default()
 }
 
 /// A version of a fallback copy: its generation and how often it was written.
@@ -196,34 +206,28 @@ impl Fallbacks {
     /// unknown.
     #[must_use]
     pub fn pending(&self) -> u64 {
-        self.count(|owners| owners.map_or(1, |owners| owners.len().max(1) as u64))
+        let count = |owners: Option<&BTreeSet<_>>| owners.map_or(1, |owners| owners.len().max(1));
+        self.slots
+            .iter()
+            .filter_map(|slot| Some(slot.read().as_ref()?.with_lacking(count) as u64))
+            .sum()
     }
 
-    /// How many copies an owner is known to lack.
+    /// How many copies each owner is known to lack.
     #[must_use]
-    pub fn pending_for(&self, owner: NodeNumber) -> u64 {
-        self.count(|owners| u64::from(owners.is_some_and(|owners| owners.contains(&owner))))
+    pub fn pending_by_owner(&self) -> BTreeMap<NodeNumber, u64> {
+        let mut pending = BTreeMap::new();
+        for owner in self.slots.iter().flat_map(lacking_in) {
+            *pending.entry(owner).or_default() += 1;
+        }
+        pending
     }
 
     /// The owners known to lack some of a copy's data.
     #[must_use]
     pub fn lacking(&self, partition: PartitionId) -> Vec<NodeNumber> {
-        let Some(slot) = self.slots.get(usize::from(partition.0)) else {
-            return Vec::new();
-        };
-        let owners =
-            |owners: Option<&BTreeSet<NodeNumber>>| owners.into_iter().flatten().copied().collect();
-        slot.read()
-            .as_ref()
-            .map(|held| held.with_lacking(owners))
-            .unwrap_or_default()
-    }
-
-    fn count(&self, count: impl Fn(Option<&BTreeSet<NodeNumber>>) -> u64) -> u64 {
-        self.slots
-            .iter()
-            .filter_map(|slot| slot.read().as_ref().map(|held| held.with_lacking(&count)))
-            .sum()
+        let slot = self.slots.get(usize::from(partition.0));
+        slot.map(lacking_in).unwrap_or_default()
     }
 
     /// Waits until a fallback copy is started.
@@ -481,20 +485,19 @@ mod tests {
         assert_eq!(fallbacks.pending(), 0);
         write(&fallbacks, &engine, 7);
         assert_eq!(
-            (fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))),
-            (1, 0)
+            (fallbacks.pending(), fallbacks.pending_by_owner()),
+            (1, BTreeMap::new())
         );
         let mark = fallbacks.mark(PARTITION).unwrap();
         fallbacks.note_lacking(PARTITION, mark, [1, 2].map(NodeNumber).into());
         assert_eq!(
-            (fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))),
-            (2, 1)
+            (fallbacks.pending(), fallbacks.pending_by_owner()),
+            (2, [1, 2].map(|owner| (NodeNumber(owner), 1)).into())
         );
-        assert_eq!(fallbacks.pending_for(NodeNumber(3)), 0);
         write(&fallbacks, &engine, 8);
         assert_eq!(
-            (fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))),
-            (1, 0)
+            (fallbacks.pending(), fallbacks.pending_by_owner()),
+            (1, BTreeMap::new())
         );
         // The result of an earlier copy's drain does not apply to this one.
         let mark = FallbackMark {

@@ -93,11 +93,7 @@ impl Health {
                 };
             }
         };
-        let members: Vec<MemberInfo> = topology
-            .members
-            .keys()
-            .map(|number| self.member_info(&topology, *number))
-            .collect();
+        let members = self.member_infos(&topology);
         let reachable = members
             .iter()
             .filter(|member| matches!(member.state.as_str(), "up" | "suspect" | "leaving"));
@@ -234,11 +230,7 @@ impl Health {
             return;
         }
         let me = self.topology.number().unwrap_or_default();
-        let mut members: Vec<_> = topology
-            .members
-            .keys()
-            .map(|node| self.member_info(&topology, *node))
-            .collect();
+        let mut members = self.member_infos(&topology);
         // Without a majority, a member may never count as down.
         for member in members
             .iter_mut()
@@ -557,7 +549,24 @@ impl Health {
             .unwrap_or_default()
     }
 
-    fn member_info(&self, topology: &Topology, number: NodeNumber) -> MemberInfo {
+    fn member_infos(&self, topology: &Topology) -> Vec<MemberInfo> {
+        let pending = match self.context.serving.get() {
+            Some(serving) => serving.eventual.pending_by_member(topology),
+            None => BTreeMap::new(),
+        };
+        let info = |number: &NodeNumber| {
+            let hints_pending = pending.get(number).copied().unwrap_or_default();
+            self.member_info(topology, *number, hints_pending)
+        };
+        topology.members.keys().map(info).collect()
+    }
+
+    fn member_info(
+        &self,
+        topology: &Topology,
+        number: NodeNumber,
+        hints_pending: u64,
+    ) -> MemberInfo {
         let member = topology.members.get(&number);
         let me = self
             .context
@@ -593,11 +602,7 @@ impl Health {
                 _ => self.topology.state_of(number).to_owned(),
             },
             owns: topology.share(number),
-            hints_pending: self
-                .context
-                .serving
-                .get()
-                .map_or(0, |serving| serving.eventual.pending_for(number)),
+            hints_pending,
             version: if me {
                 RELEASE.to_owned()
             } else {
