@@ -83,7 +83,7 @@ export interface Range {
   prefix?: Bytes | undefined
   /** Only keys from this one on. */
   start?: Bytes | undefined
-  /** Only keys before this one. */
+  /** Only keys before this one. An empty one is no bound, and `clear` refuses it. */
   end?: Bytes | undefined
 }
 

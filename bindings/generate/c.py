@@ -66,7 +66,9 @@ def functions(operation: Operation) -> str:
         f"start(b, q, cb, user, op, || {name}_operation({given}, true), Completed::of)",
     )
     head = listed(f"unsafe fn {name}_operation(", [*declared, "event_loop: bool"], ") -> Result<Operation> {")
-    made = lines(head, indent(lines(SAFETY, variant(operation, "from_c", "Ok(unsafe { ", " })"))), "}")
+    # A deletion of many keys must not ignore a condition.
+    check = lines(SAFETY, "unsafe { input::unconditional_options(o, event_loop)? };") * (operation.has_range and operation.writes)
+    made = lines(head, indent(lines(check, SAFETY, variant(operation, "from_c", "Ok(unsafe { ", " })"))), "}")
     return "\n\n".join([*record(operation), blocking, twin, made])
 
 

@@ -203,6 +203,9 @@ function scanOptions(options) {
 /** Checks the bounds of a deletion. */
 function checkBounds(options = {}) {
   checkDefined(checkObject(options), BOUNDS)
+  if (options.end !== undefined && checkBytes('end', options.end).length === 0) {
+    throw invalid('end is empty, which is no bound: leave it out to delete up to the last key')
+  }
 }
 
 /** Checks a duration in milliseconds. */

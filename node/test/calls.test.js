@@ -178,6 +178,9 @@ describe('promises', () => {
     for (const bound of ['prefix', 'start', 'end']) {
       await assert.rejects(db.clear({ [bound]: undefined }), new RegExp(`${bound} is undefined`))
     }
+    for (const end of ['', Buffer.alloc(0), new Uint8Array()]) {
+      await assert.rejects(db.clear({ end }), /end is empty/)
+    }
     for (const bound of ['at', 'bucket', 'prefix', 'into']) {
       await assert.rejects(db.cluster.restore('backup', { replace: true, [bound]: undefined }), new RegExp(`${bound} is undefined`))
     }

@@ -480,6 +480,7 @@ void a_failed_condition_gives_the_present_value(void) {
   HOLDS(r == NULL && version > 0 && rk_entry_version(found) == version && rk_entry_value(found, 0).len == 3);
   rk_entry_free(found);
   o.if_match = version;
+  REFUSED(rk_clear(b, NULL, &o, NULL, &err));
   GIVES(RK_OK, rk_delete(b, key, &o, NULL, &full));
   HOLDS(found == NULL);
   GIVES(RK_CONDITION_FAILED, rk_delete(b, key, &o, NULL, &full));
