@@ -54,6 +54,22 @@ def test_the_workers_of_multiprocessing_use_inherited_handles(run: Run, store: s
     )
 
 
+def test_a_child_opens_no_new_store_in_place_of_a_moved_one(run: Run) -> None:
+    run(
+        """
+        import os, pytest, ringkeep
+        db = ringkeep.from_env("data")
+        db["k"] = "v"
+        os.rename("data", "moved")
+        if os.fork() == 0:
+            with pytest.raises(ringkeep.errors.IoError, match="deleted or moved"):
+                db.get("k")
+            os._exit(0)
+        assert os.wait()[1] == 0 and os.listdir() == ["moved"]
+        """
+    )
+
+
 def test_no_child_of_a_busy_parent_hangs() -> None:
     code = f"""if True:
         import os, signal, threading, ringkeep

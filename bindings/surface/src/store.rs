@@ -176,6 +176,8 @@ impl StoreHandle {
     }
 
     fn open_node(settings: Settings, is_heir: bool) -> Op<Self> {
+        // The working directory may change before the task runs, or in a forked child.
+        let settings = settings.with_absolute_paths();
         let scope = match Scope::new(settings.threads) {
             Ok(scope) => scope,
             Err(error) => return Op::ready(Err(error.during("open"))),
@@ -184,14 +186,9 @@ impl StoreHandle {
         Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
             ringkeep_node::check_reached_by_sigterm(&settings)?;
-            // A child may have another working directory, and its parent has waited already.
-            let path = settings
-                .path
-                .as_ref()
-                .and_then(|path| std::path::absolute(path).ok());
+            // The parent of a forked child has waited already.
             let origin = settings.attach.then(|| {
                 StoreSettings::Node(Box::new(Settings {
-                    path,
                     wait_for_ready: false,
                     ..settings.clone()
                 }))
@@ -232,12 +229,13 @@ impl StoreHandle {
     }
 
     fn connect_by<F>(
-        options: remote::ConnectOptions,
+        mut options: remote::ConnectOptions,
         connect: fn(remote::ConnectOptions, Env) -> F,
     ) -> Op<Self>
     where
         F: Future<Output = Result<Client>> + Send + 'static,
     {
+        options.tls = options.tls.with_absolute_paths();
         let scope = match Scope::new(0) {
             Ok(scope) => scope,
             Err(error) => return Op::ready(Err(error.during("connect"))),
@@ -279,8 +277,15 @@ impl StoreHandle {
 
     /// Attaches or connects again in a forked child. The result is its `heir`.
     pub fn reopen(&self) -> Op<Self> {
+        if self.is_closed() {
+            return Op::ready(Err(crate::runtime::closed()));
+        }
+        if let Some(Opened::Attached(attached, _)) = &self.0.opened
+            && let Err(error) = attached.check_directory()
+        {
+            return Op::ready(Err(error));
+        }
         let opening = match &self.0.origin {
-            _ if self.is_closed() => return Op::ready(Err(crate::runtime::closed())),
             Some(StoreSettings::Node(settings)) => Self::open_node(Settings::clone(settings), true),
             Some(StoreSettings::Client(options)) => {
                 Self::connect_by(remote::ConnectOptions::clone(options), Client::reconnect)

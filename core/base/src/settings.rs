@@ -15,7 +15,7 @@ pub use address::{check_bound, is_loopback, parse_address};
 pub use archive::check_archive_url;
 pub use groups::{LimitSettings, RedisSettings, StorageSettings, TimeoutSettings};
 pub use memory::MemoryShares;
-pub use path::check_path;
+pub use path::{absolute_path, check_path};
 pub use secret::Secret;
 use table::define_settings;
 pub use table::{Group, Setting};

@@ -19,7 +19,7 @@ use ringkeep_base::AccessLevel;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::reread::Reread;
-use ringkeep_base::settings::TlsSettings;
+use ringkeep_base::settings::{TlsSettings, absolute_path};
 
 /// How often to check the file for changes. A revoked token stays valid for about this long.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ impl Tokens {
     /// # Errors
     /// `InvalidArgument` with the file name and the fault.
     pub fn open(path: &Path) -> Result<Self> {
-        let path = path.to_owned();
+        let path = absolute_path(path);
         let known = Reread::new(vec![path.clone()], || read(&path))?;
         Ok(Self {
             path,

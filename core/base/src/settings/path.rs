@@ -1,7 +1,8 @@
-//! Checks the paths in settings and arguments.
+//! Checks and resolves the paths in settings and arguments.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use super::{Settings, TlsSettings};
 use crate::error::{Error, Result};
 
 /// Refuses texts that the file system would accept as a relative path, although they mean something else.
@@ -35,6 +36,41 @@ pub fn check_path(name: &str, path: &Path) -> Result<()> {
         return Ok(());
     };
     Err(Error::invalid(format!("{name} {fault}")))
+}
+
+/// Returns a path that stays valid if the program changes its working directory. PEM text, and all else that
+/// [`check_path`] refuses, stays as it is.
+#[must_use]
+pub fn absolute_path(path: &Path) -> PathBuf {
+    match (check_path("path", path), std::path::absolute(path)) {
+        (Ok(()), Ok(absolute)) => absolute,
+        _ => path.to_owned(),
+    }
+}
+
+impl Settings {
+    /// Resolves relative paths against the present working directory. Opening a node does this.
+    #[must_use]
+    pub fn with_absolute_paths(self) -> Self {
+        Self {
+            path: self.path.as_deref().map(absolute_path),
+            tls: self.tls.with_absolute_paths(),
+            ..self
+        }
+    }
+}
+
+impl TlsSettings {
+    /// Resolves relative paths against the present working directory.
+    #[must_use]
+    pub fn with_absolute_paths(&self) -> Self {
+        Self {
+            cert: self.cert.as_deref().map(absolute_path),
+            key: self.key.as_deref().map(absolute_path),
+            ca: self.ca.as_deref().map(absolute_path),
+            tokens: self.tokens.as_deref().map(absolute_path),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! process ends, another one takes over.
 
 mod last_settings;
+mod place;
 mod presence;
 mod socket;
 mod succession;
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use self::place::Place;
 use crate::Node;
 use crate::lifecycle::refuse_servers;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
@@ -153,6 +155,14 @@ impl Attached {
         presence::announce_end(self.core.directory());
     }
 
+    /// Checks that the path still leads to the data directory that this store has opened.
+    ///
+    /// # Errors
+    /// `Io` if that was deleted or moved.
+    pub fn check_directory(&self) -> Result<()> {
+        self.core.check_directory()
+    }
+
     /// The store.
     #[must_use]
     pub fn store(&self) -> &Store {
@@ -173,6 +183,7 @@ struct AttachedCore {
     settings: Settings,
     last_settings: LastSettings,
     socket: String,
+    place: Place,
     open: OpenNode,
     client: Client,
     node: OnceLock<Node>,
@@ -200,6 +211,13 @@ fn is_elsewhere(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Locked | ErrorKind::Forked) || error.is_taken()
 }
 
+/// Gives an error what another one knows about the outcome of its operation.
+fn in_place_of(former: &Error, error: Error) -> Error {
+    error
+        .maybe_applied_if(former.maybe_applied())
+        .with_request(former.request().map(str::to_owned))
+}
+
 fn directory_of(socket: &str) -> &Path {
     Path::new(socket).parent().unwrap_or(Path::new(""))
 }
@@ -208,7 +226,7 @@ impl AttachedCore {
     fn new(settings: Settings, env: Env, open: OpenNode) -> Result<Arc<Self>> {
         let settings = Settings {
             attach: true,
-            ..settings
+            ..settings.with_absolute_paths()
         };
         // Validated with `attach` for its rules. The node itself is opened without it.
         settings.validate()?;
@@ -228,6 +246,7 @@ impl AttachedCore {
             settings,
             last_settings,
             socket,
+            place: Place::default(),
             open,
             client,
             node: OnceLock::new(),
@@ -241,6 +260,10 @@ impl AttachedCore {
 
     fn directory(&self) -> &Path {
         directory_of(&self.socket)
+    }
+
+    fn check_directory(&self) -> Result<()> {
+        self.place.check(self.directory())
     }
 
     /// Like `begin`. If the node is ephemeral, this process also counts as one of those that keep it in the cluster.
@@ -304,6 +327,7 @@ impl AttachedCore {
         let last = self.outlast_others(OTHERS_END_TIME.min(timeout / 8)).await;
         let mut node = self.node.get().cloned();
         while node.is_none() && last.is_some() && !deadline.passed() {
+            self.check_directory()?;
             self.last_settings.check_takeover()?;
             match (self.open)(
                 self.settings.clone(),
@@ -346,10 +370,14 @@ impl AttachedCore {
         let deadline = self.env.deadline(self.settings.timeout());
         loop {
             match self.take_over().await {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    self.place.enter(self.directory());
+                    return Ok(());
+                }
                 Err(error) if !is_elsewhere(&error) && !self.lacks_settings() => return Err(error),
                 Err(_) if self.client_answers().await => match self.last_settings.check_seeds() {
                     Ok(()) => {
+                        self.place.enter(self.directory());
                         self.warn_of_other_settings();
                         self.env.spawn(Arc::clone(self).stand_by());
                         return Ok(());
@@ -422,6 +450,7 @@ impl AttachedCore {
     async fn take_over(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
         self.check_open()?;
+        self.check_directory()?;
         // See `forbid_takeover`.
         if presence::is_ending(self.directory()) {
             return Err(Error::new(
@@ -496,6 +525,11 @@ impl AttachedCore {
                     );
                     return;
                 };
+                if let Err(error) = self.check_directory() {
+                    tracing::warn!(%error, "this process does not take the node over");
+                    // The socket may belong to another store by now.
+                    return driver_of(&self.client).abandon();
+                }
                 if self.client_answers().await {
                     self.warn_of_other_settings();
                     break;
@@ -549,9 +583,7 @@ impl AttachedCore {
                     "{}; no process could open the node again: {reason}",
                     error.message()
                 );
-                Error::new(error.kind(), text)
-                    .maybe_applied_if(error.maybe_applied())
-                    .with_request(error.request().map(str::to_owned))
+                in_place_of(&error, Error::new(error.kind(), text))
             }
             _ => error,
         }

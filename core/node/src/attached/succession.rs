@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::visit::may_have_visitor;
-use super::{AttachedCore, PAUSE, PROBE_TIMEOUT};
+use super::{AttachedCore, PAUSE, PROBE_TIMEOUT, in_place_of};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_store::{Backend, ReadyWait, Succession, driver_of};
@@ -45,6 +45,10 @@ impl Succession for AttachedCore {
             }
             let has_changed = nonce.is_none() || self.nonce() != nonce;
             let is_gone = error.kind() == ErrorKind::Closed || has_changed && error.retryable();
+            if is_gone {
+                self.check_directory()
+                    .map_err(|cause| in_place_of(&error, cause))?;
+            }
             if !is_gone || deadline.remaining() <= PAUSE {
                 return Err(self.explain(self.final_error(error)));
             }
@@ -62,9 +66,8 @@ impl Succession for AttachedCore {
             return error;
         }
         let text = "the process that ran the node has closed it: try again";
-        Error::new(ErrorKind::QuorumUnavailable, text)
-            .maybe_applied_if(error.maybe_applied())
-            .with_request(error.request().map(str::to_owned))
+        let passing = || Error::new(ErrorKind::QuorumUnavailable, text);
+        in_place_of(&error, self.check_directory().err().unwrap_or_else(passing))
     }
 
     fn check_archive(&self) -> Result<()> {
@@ -98,6 +101,7 @@ impl Succession for AttachedCore {
                 if let Some(node) = self.node.get() {
                     return Arc::clone(&node.incarnations).await_ready(wait).await;
                 }
+                self.check_directory()?;
                 let ended = tokio::select! {
                     biased;
                     ended = wait(driver_of(&self.client).backend().control()) => ended,

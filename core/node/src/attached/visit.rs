@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{PAUSE, socket_in};
+use super::{PAUSE, place, socket_in};
 use crate::Node;
 use crate::health::ProblemKind;
 use crate::lifecycle::{engine, open_on};
@@ -82,8 +82,7 @@ impl Visitor {
     }
 
     fn present_place(&self) -> Option<String> {
-        let format = std::fs::metadata(self.directory.join("FORMAT")).ok()?;
-        Some(ringkeep_platform::files::identity(&format))
+        place::identity(&self.directory).ok()
     }
 
     async fn close(&self, node: Node, timeout: Option<Duration>) -> Result<()> {

@@ -44,7 +44,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     settings.validate()?;
-    let settings = settings.sized_for_machine();
+    let settings = settings.with_absolute_paths().sized_for_machine();
     let engine = engine_after_visitors(&settings, &env).await?;
     let Some(directory) = settings.path.clone() else {
         return open_on(engine, settings, env).await;

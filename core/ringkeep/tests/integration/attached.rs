@@ -75,6 +75,48 @@ async fn a_second_process_is_a_client_of_the_first() {
     first.close(None).await.unwrap();
 }
 
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn no_process_goes_on_with_another_store_at_its_path() {
+    for has_successor in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("data");
+        let first = attach(&path).await;
+        let second = attach(&path).await;
+        second.default_bucket().put("a", "1").await.unwrap();
+        std::fs::rename(&path, directory.path().join("moved")).unwrap();
+        let successor = if has_successor {
+            Some(attach(&path).await)
+        } else {
+            None
+        };
+        let _may_notice_the_move = first.close(None).await;
+
+        let is_refused = |error: ringkeep::Error| error.message().contains("deleted or moved");
+        assert!(
+            second
+                .default_bucket()
+                .get("a")
+                .await
+                .is_err_and(is_refused)
+        );
+        assert!(
+            second
+                .default_bucket()
+                .put("b", "2")
+                .await
+                .is_err_and(is_refused)
+        );
+        assert!(second.status().await.is_err_and(is_refused));
+        second.close(None).await.unwrap();
+        assert_eq!(path.exists(), has_successor);
+        if let Some(successor) = successor {
+            assert_eq!(successor.default_bucket().get("b").await.unwrap(), None);
+            successor.close(None).await.unwrap();
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_process_learns_of_new_buckets() {
     let directory = tempfile::tempdir().unwrap();

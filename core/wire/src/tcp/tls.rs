@@ -150,6 +150,7 @@ impl Tls {
     /// # Errors
     /// `InvalidArgument` with the setting, the file and the fault.
     pub(super) fn open(settings: &TlsSettings) -> Result<Option<Self>> {
+        let settings = settings.with_absolute_paths();
         let Some(ca) = settings.ca.clone() else {
             return Ok(None);
         };
