@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{ErrorKind as IoErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use super::home::Home;
 use crate::engine::{Lsn, Opening};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
@@ -54,6 +55,7 @@ pub(super) struct Directory {
     path: PathBuf,
     /// The same path with its symbolic links.
     named: PathBuf,
+    pub(super) home: Home,
     /// Held for the lifetime of this value.
     lock: Lock,
     /// Batches may be missing, and the caller has not confirmed yet that it has handled this.
@@ -103,9 +105,11 @@ impl Directory {
         }
         // This fails if another user owns the directory and has set its permissions for us.
         let _kept = files::restrict_directory(&path);
+        let home = Home::of(&path).map_err(unusable)?;
         let directory = Self {
             path,
             named,
+            home,
             lock,
             in_doubt: false,
             synced: false,
@@ -142,11 +146,12 @@ impl Directory {
         self.create_marker(ERASING)?;
         for name in [LOG, TABLES, OWN] {
             let folder = self.path.join(name);
+            self.home.check()?;
             if folder.exists() {
                 fs::remove_dir_all(&folder).map_err(|error| Error::io(folder.display(), error))?;
             }
         }
-        let _absent = fs::remove_file(self.path.join(OWN_EXPECTED));
+        let _absent = self.home.remove_file(&self.path.join(OWN_EXPECTED));
         self.mark_unknown()?;
         self.remove_marker(REFUSED)?;
         self.remove_marker(DOUBT)?;
@@ -261,6 +266,7 @@ impl Directory {
     }
 
     fn create_marker(&self, name: &str) -> Result<()> {
+        self.home.check()?;
         let marker = self.path.join(name);
         File::create(&marker).map_err(|error| Error::io(marker.display(), error))?;
         files::inherit_owner(&marker);
@@ -270,7 +276,7 @@ impl Directory {
     fn mark(&self, how: &str, boot: &str) -> Result<()> {
         let boot = boot.replace(char::is_whitespace, "");
         let text = format!("{how} {boot} {}\n", place_of(&self.path));
-        match write_whole(&self.path, STATE, text.as_bytes()) {
+        match self.write(STATE, &text) {
             // A full disk must not prevent reads. Without a marker, the next start assumes missing batches.
             Err(error) if error.kind() == ErrorKind::StorageFull => self.mark_unknown(),
             result => result,
@@ -282,7 +288,12 @@ impl Directory {
         if self.in_doubt {
             return Ok(());
         }
-        write_whole(&self.path, STATE, format!("clean {last}\n").as_bytes())
+        self.write(STATE, &format!("clean {last}\n"))
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<()> {
+        self.home.check()?;
+        write_whole(&self.path, name, text.as_bytes())
     }
 
     /// Removes the marker, which needs no disk space. After a failed fsync, even this boot may lose data.
@@ -292,7 +303,7 @@ impl Directory {
 
     fn remove_marker(&self, name: &str) -> Result<()> {
         let path = self.path.join(name);
-        match fs::remove_file(&path) {
+        match self.home.remove_file(&path) {
             Err(error) if error.kind() != IoErrorKind::NotFound => {
                 Err(Error::io(path.display(), error))
             }
@@ -314,9 +325,7 @@ impl Directory {
                     text
                 ),
             )),
-            Err(error) if error.kind() == IoErrorKind::NotFound => {
-                write_whole(&self.path, FORMAT, FORMAT_TEXT.as_bytes())
-            }
+            Err(error) if error.kind() == IoErrorKind::NotFound => self.write(FORMAT, FORMAT_TEXT),
             Err(error) => Err(Error::io(path.display(), error)),
         }
     }

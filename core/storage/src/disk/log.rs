@@ -2,7 +2,7 @@
 //! write, and concurrent waiters share one fdatasync (group commit). After a failed fdatasync the log accepts
 //! no more writes, because the kernel may have dropped the dirty pages.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::file::{Faults, LogFile};
+use super::home::Home;
 use super::metadata::MetadataFiles;
 use super::reserve::Reserve;
 use super::segment::{OpenSegment, Segment};
@@ -71,6 +72,7 @@ struct Waiting {
 /// The write-ahead log of one engine.
 #[derive(Debug)]
 pub(super) struct Log {
+    home: Home,
     directory: PathBuf,
     writer: Mutex<Writer>,
     synced: AtomicU64,
@@ -91,6 +93,7 @@ pub(super) struct Log {
 impl Log {
     /// Continues at LSN `next`, after the recovered `segments`, which are already durable.
     pub(super) fn new(
+        home: Home,
         directory: PathBuf,
         segments: Vec<Segment>,
         next: Lsn,
@@ -114,6 +117,7 @@ impl Log {
             directory: Some(Arc::new(opened)),
         };
         Ok(Self {
+            home,
             directory,
             writer: Mutex::new(writer),
             synced: AtomicU64::new(next.0 - 1),
@@ -229,6 +233,7 @@ impl Log {
     }
 
     fn start_segment(&self, writer: &mut Writer) -> Result<()> {
+        self.home.check()?;
         let segment = Segment {
             number: writer.next_number,
             first: writer.next,
@@ -307,7 +312,7 @@ impl Log {
         }
         for segment in released {
             // If the removal fails, the next start deletes the file.
-            let _stays = fs::remove_file(segment.path(&self.directory));
+            let _stays = self.home.remove_file(&segment.path(&self.directory));
         }
         self.finish_waiters();
     }

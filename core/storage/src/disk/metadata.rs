@@ -15,6 +15,7 @@ use super::directory::{OWN_EXPECTED, sync_directory};
 use super::file::{Faults, LogFile};
 use super::frame::Logged;
 use super::frame::{Framing, HEADER_BYTES, Operations};
+use super::home::Home;
 use super::segment::Segment;
 use super::view::View;
 use crate::engine::{Batch, Lsn, Operation, ScanPage};
@@ -205,6 +206,7 @@ struct Open {
 /// Writer of the metadata files, owned by the log writer.
 #[derive(Debug)]
 pub(super) struct MetadataFiles {
+    home: Home,
     folder: PathBuf,
     known: NodeMetadata,
     open: Option<Open>,
@@ -217,7 +219,7 @@ pub(super) struct MetadataFiles {
 }
 
 impl MetadataFiles {
-    pub(super) fn new(folder: PathBuf, recalled: Recalled, faults: Faults) -> Self {
+    pub(super) fn new(home: Home, folder: PathBuf, recalled: Recalled, faults: Faults) -> Self {
         let next_number = recalled.next_number;
         let synced = recalled.synced;
         let entries = recalled.entries.into_iter();
@@ -226,6 +228,7 @@ impl MetadataFiles {
             .collect_map();
         let known = NodeMetadata(Arc::new(RwLock::new(known)));
         Self {
+            home,
             folder,
             known,
             open: None,
@@ -316,6 +319,7 @@ impl MetadataFiles {
         self.next_number += FILES;
         self.open = Some(self.create(first, lsn)?);
         self.remove_before(first);
+        self.home.check_io()?;
         let expected = self.folder.with_file_name(OWN_EXPECTED);
         let _best_effort = files::create_private(&expected);
         files::inherit_owner(&expected);
@@ -333,6 +337,7 @@ impl MetadataFiles {
             synced: Lsn(0),
         };
         for number in first..first + FILES {
+            self.home.check_io()?;
             let path = path(folder, number);
             let file = files::options()
                 .read(true)
@@ -367,7 +372,9 @@ impl MetadataFiles {
 
     /// Replaces the open files by new ones that reach as far.
     pub(super) fn renew(&mut self) {
-        if let Some(open) = self.open.take() {
+        if self.home.check().is_ok()
+            && let Some(open) = self.open.take()
+        {
             let _fails_below = files::create_private_directory(&self.folder);
             self.write(open.last, &Batch::new());
         }
@@ -381,7 +388,9 @@ impl MetadataFiles {
     /// Deletes all files after a failed write. The next start would otherwise trust outdated metadata.
     pub(super) fn withdraw(&mut self) {
         self.open = None;
-        let _absent = fs::remove_file(self.folder.with_file_name(OWN_EXPECTED));
+        let _absent = self
+            .home
+            .remove_file(&self.folder.with_file_name(OWN_EXPECTED));
         self.remove_before(self.next_number);
     }
 
@@ -397,7 +406,7 @@ impl MetadataFiles {
                 .is_some_and(|found| found < number)
             {
                 // If the removal fails, `covers` rejects the file after the next flush.
-                let _stays = fs::remove_file(entry.path());
+                let _stays = self.home.remove_file(&entry.path());
             }
         }
     }

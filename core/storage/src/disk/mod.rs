@@ -16,6 +16,7 @@ mod frame;
 #[cfg(test)]
 mod fuzz;
 mod gaps;
+mod home;
 mod ingest;
 #[cfg(test)]
 mod ingest_tests;

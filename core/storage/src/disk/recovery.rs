@@ -38,7 +38,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     };
     let dropped = Dropped::default();
     let folder = directory.path().join(TABLES);
-    let (tables, mut lost) = Tables::open(folder, &settings, &mark_doubt)?;
+    let (tables, mut lost) = Tables::open(directory.home.clone(), folder, &settings, &mark_doubt)?;
     let remembered = remember_dropped(&tables, &dropped);
     let blocks_start = tables.folder.join(BLOCKS_START);
     if blocks_start.exists() || remembered.as_ref().is_err_and(calls_for_check) {
@@ -118,6 +118,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     }
     directory.begin(opening, settings.durability, &settings.boot)?;
     let metadata = MetadataFiles::new(
+        directory.home.clone(),
         directory.path().join(OWN),
         metadata,
         settings.faults.clone(),
@@ -125,6 +126,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let node_metadata = metadata.known();
     let reserve = Reserve::open(directory.path());
     let log = Log::new(
+        directory.home.clone(),
         log_directory,
         replayed.segments,
         replayed.next,

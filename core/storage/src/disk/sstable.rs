@@ -1,12 +1,12 @@
 //! Table files: sorted, immutable, with an index and a Bloom filter. The crate `lsm-tree` writes and reads them.
 //! A file that has left the table list is deleted when its last reader ends.
 
-use std::fs;
 use std::io::ErrorKind as IoErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use super::home::Home;
 use super::table_errors::{check_section_count, table_error};
 use bytes::Bytes;
 use lsm_tree::table::Writer;
@@ -57,6 +57,7 @@ pub(super) struct Sstable {
     pub(super) lost: RwLock<Vec<Bounds>>,
     /// The size of all tables whose index stays in memory, if this is one.
     pinned: Option<Arc<AtomicU64>>,
+    home: Home,
 }
 
 impl std::fmt::Debug for Sstable {
@@ -69,6 +70,10 @@ impl Drop for Sstable {
     fn drop(&mut self) {
         if let Some(pinned) = &self.pinned {
             pinned.fetch_sub(self.bytes(), Ordering::Relaxed);
+        }
+        // A copy of this store has a table with the same name.
+        if self.table.is_deleted.load(Ordering::Acquire) && self.home.check().is_err() {
+            self.table.is_deleted.store(false, Ordering::Release);
         }
     }
 }
@@ -183,6 +188,7 @@ fn is_too_large(value_bytes: u64, cache: &Cache) -> bool {
 
 /// Opens and creates the table files of one engine.
 pub(super) struct TableFiles {
+    pub(super) home: Home,
     folder: PathBuf,
     cache: Arc<Cache>,
     /// It has no room. `lsm-tree` has no other way to read a range past the cache.
@@ -196,10 +202,11 @@ pub(super) struct TableFiles {
 }
 
 impl TableFiles {
-    pub(super) fn new(folder: PathBuf, cache_bytes: u64) -> Self {
+    pub(super) fn new(home: Home, folder: PathBuf, cache_bytes: u64) -> Self {
         let limit = descriptor_limit().unwrap_or(u64::MAX);
         let descriptors = usize::try_from(DESCRIPTORS.min(limit / 4)).unwrap_or_default();
         Self {
+            home,
             folder,
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
             no_cache: Arc::new(Cache::with_capacity_bytes(0)),
@@ -223,7 +230,7 @@ impl TableFiles {
     pub(super) fn remove(&self, id: u64) {
         // An open file would keep its space.
         self.release(id);
-        let _stays = fs::remove_file(self.path(id));
+        let _stays = self.home.remove_file(&self.path(id));
     }
 
     pub(super) fn path(&self, id: u64) -> PathBuf {
@@ -272,6 +279,7 @@ impl TableFiles {
         }
         let pinned = pins_index.then(|| Arc::clone(&self.pinned));
         Ok(Arc::new(Sstable {
+            home: self.home.clone(),
             table,
             uncached,
             garbage: listed.garbage.into(),
@@ -351,6 +359,7 @@ impl RunWriter<'_> {
         let table = match &mut self.open {
             Some(table) => table,
             none => {
+                self.files.home.check()?;
                 let id = self.files.new_id();
                 let path = self.unfinished.insert(self.files.path(id)).clone();
                 let mut writer = Writer::new(path.clone(), id, self.depth).map_err(write_error)?;
@@ -432,7 +441,7 @@ impl Drop for RunWriter<'_> {
         }
         if let Some(path) = &self.unfinished {
             // If the removal fails, the next start deletes the file.
-            let _stays = fs::remove_file(path);
+            let _stays = self.files.home.remove_file(path);
         }
     }
 }
@@ -475,7 +484,11 @@ mod tests {
     #[test]
     fn a_large_value_does_not_fill_the_block_cache() {
         let folder = tempfile::tempdir().unwrap();
-        let files = TableFiles::new(folder.path().to_owned(), 8 << 20);
+        let files = TableFiles::new(
+            Home::of(folder.path()).unwrap(),
+            folder.path().to_owned(),
+            8 << 20,
+        );
         let large = value(0, 4 << 20);
         let medium = value(1, 512 << 10);
         let table = table_with(&files, &[("large", &large), ("medium", &medium)]);
@@ -490,13 +503,17 @@ mod tests {
     #[test]
     fn a_large_value_comes_from_the_open_file_even_if_another_has_taken_its_name() {
         let folder = tempfile::tempdir().unwrap();
-        let files = TableFiles::new(folder.path().to_owned(), 8 << 20);
+        let files = TableFiles::new(
+            Home::of(folder.path()).unwrap(),
+            folder.path().to_owned(),
+            8 << 20,
+        );
         let large = value(0, 4 << 20);
         let table = table_with(&files, &[("large", &large)]);
         let other = table_with(&files, &[("large", &value(1, 4 << 20))]);
         assert!(get(&table, "large") == large);
 
-        fs::rename(files.path(other.id()), files.path(table.id())).unwrap();
+        std::fs::rename(files.path(other.id()), files.path(table.id())).unwrap();
         assert!(get(&table, "large") == large);
     }
 }

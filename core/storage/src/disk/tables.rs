@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use super::DiskSettings;
 use super::compaction::{Compaction, Exceptions, depth};
 use super::directory::sync_directory;
+use super::home::Home;
 use super::list::List;
 use super::manifest::{self, FILES};
 use super::salvage::{self, Draft, SalvagedTable};
@@ -47,12 +48,13 @@ impl Tables {
     /// Opens the tables in a folder. Tables that cannot be opened are salvaged, and their losses are
     /// returned. `doubt` is called before any repair.
     pub(super) fn open(
+        home: Home,
         folder: PathBuf,
         settings: &DiskSettings,
         doubt: &dyn Fn() -> Result<()>,
     ) -> Result<(Self, Vec<Lost>)> {
         manifest::check(&folder)?;
-        let files = TableFiles::new(folder.join(FILES), settings.block_cache_bytes);
+        let files = TableFiles::new(home, folder.join(FILES), settings.block_cache_bytes);
         let skipped_numbers = u64::from(settings.skipped_table_numbers);
         let (view, lost) = match load(&folder, &files) {
             Err(error) if error.kind() == ErrorKind::Corruption => {
@@ -120,8 +122,13 @@ impl Tables {
             old.flushed.max(flushed),
         ));
         let next_number = self.files.next.load(Ordering::Acquire);
-        new.list(next_number).write(&self.folder)?;
-        manifest::keep_spare(&self.folder);
+        let list = new.list(next_number);
+        // After a move, the new tables may be in another directory, too.
+        self.files.home.check()?;
+        list.write(&self.folder)?;
+        if self.files.home.check().is_ok() {
+            manifest::keep_spare(&self.folder);
+        }
         let kept: BTreeSet<u64> = new.iter().map(|table| table.id()).collect();
         for table in old.iter() {
             if !kept.contains(&table.id()) {

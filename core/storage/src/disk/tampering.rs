@@ -1,12 +1,12 @@
 //! Notices what other programs do to the files of an open engine, and stores again what is still in memory.
 
 use super::directory::Directory;
+use super::home::REPLACED;
 use super::shared::Shared;
 use ringkeep_base::error::{Error, ErrorKind};
 
 fn deleted() -> Error {
-    let text = "the data directory or a folder in it was deleted or moved while the store was open: restart all processes that use it";
-    Error::new(ErrorKind::Io, text)
+    Error::new(ErrorKind::Io, REPLACED)
 }
 
 impl Shared {

@@ -619,6 +619,49 @@ fn an_engine_whose_directory_is_deleted_refuses_writes() {
     assert!(engine.stats().is_failing);
 }
 
+/// The names and contents of all files below a directory.
+#[cfg(unix)]
+fn contents(directory: &Path) -> std::collections::BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = std::collections::BTreeMap::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            found.extend(contents(&path));
+        } else {
+            found.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    found
+}
+
+#[cfg(unix)]
+#[test]
+fn a_moved_engine_loses_no_write_and_leaves_the_store_in_its_place_alone() {
+    let folder = TempDir::new().unwrap();
+    let [path, moved, other] = ["data", "moved", "other"].map(|name| folder.path().join(name));
+    let [engine, other_engine] = [&path, &other].map(|path| open(path).unwrap());
+    for engine in [&engine, &other_engine] {
+        put(engine, 1).unwrap();
+        engine.shared.flush().unwrap();
+        put(engine, 2).unwrap();
+    }
+    other_engine.close().unwrap();
+    fs::rename(&path, &moved).unwrap();
+    fs::rename(&other, &path).unwrap();
+    let before = contents(&path);
+
+    assert!(engine.shared.flush().is_err());
+    assert!(put(&engine, 3).is_err());
+    assert!(engine.close().is_err());
+    drop(engine);
+
+    assert!(contents(&path) == before);
+    let engine = open(&moved).unwrap();
+    for number in [1, 2] {
+        assert!(engine.get(&key(number)).unwrap().is_some());
+    }
+}
+
 #[cfg(unix)]
 #[test]
 fn an_engine_whose_link_is_pointed_elsewhere_refuses_writes() {
