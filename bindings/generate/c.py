@@ -67,7 +67,7 @@ def functions(operation: Operation) -> str:
     )
     head = listed(f"unsafe fn {name}_operation(", [*declared, "event_loop: bool"], ") -> Result<Operation> {")
     # A deletion of many keys must not ignore a condition.
-    check = lines(SAFETY, "unsafe { input::unconditional_options(o, event_loop)? };") * (operation.has_range and operation.writes)
+    check = lines(SAFETY, "unsafe { input::check_clear(o)? };") * (operation.has_range and operation.writes)
     made = lines(head, indent(lines(check, SAFETY, variant(operation, "from_c", "Ok(unsafe { ", " })"))), "}")
     return "\n\n".join([*record(operation), blocking, twin, made])
 

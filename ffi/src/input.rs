@@ -179,6 +179,21 @@ pub(crate) unsafe fn unconditional_options(
     Ok(options)
 }
 
+/// Refuses the options with which a caller would expect a clear to keep some keys.
+///
+/// # Safety
+/// The same as for `read_options`.
+pub(crate) unsafe fn check_clear(given: *const rk_opts) -> Result<()> {
+    // SAFETY: guaranteed by this function's caller.
+    let options = unsafe { unconditional_options(given, false)? };
+    if options.context.is_some() {
+        return Err(Error::invalid(
+            "a context belongs to one key: unset it here",
+        ));
+    }
+    Ok(())
+}
+
 /// Refuses options that an update or a transaction cannot have, because both need a strong bucket.
 pub(crate) fn check_atomic(options: &WriteOptions) -> Result<()> {
     let WriteOptions {

@@ -504,7 +504,7 @@ unsafe fn clear_operation(
     event_loop: bool,
 ) -> Result<Operation> {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { input::unconditional_options(o, event_loop)? };
+    unsafe { input::check_clear(o)? };
     // SAFETY: the caller passes NULL or valid pointers.
     Ok(unsafe { Operation::Clear { options: input::scan_options(range, o, event_loop)? } })
 }

@@ -6,7 +6,8 @@ import os
 import threading
 
 from . import connect, from_env
-from ._ringkeep import Bucket, Store
+from ._ringkeep import Bucket, Store, open_from_env
+from ._settings import directories
 from .errors import InvalidArgument, NoSuchBucket
 
 #: By process id, because a child can use neither a node in the memory of its parent nor a lock that was held at the fork.
@@ -19,8 +20,17 @@ def shared_store(location: str) -> Store:
     lock, stores = _processes.setdefault(os.getpid(), (threading.Lock(), {}))
     with lock:
         if location not in stores:
-            stores[location] = connect(location) if "://" in location else from_env(location or None)
+            stores[location] = connect(location) if "://" in location else _open(location)
         return stores[location]
+
+
+def _open(location: str) -> Store:
+    """Like `from_env`, but a relative path leads where it did for the application, or for the parent of this process."""
+    variables = dict(os.environ)
+    earlier = directories.get(variables.pop("RINGKEEP_PATH", location))
+    if earlier is None or not os.path.isdir(earlier):
+        return from_env(location or None)
+    return open_from_env(earlier, list(variables.items()))
 
 
 def cache_bucket(store: Store, name: str, max_bytes: int) -> Bucket[bytes]:

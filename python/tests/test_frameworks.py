@@ -109,6 +109,21 @@ def test_django_shares_a_node_between_threads_and_with_the_application(run: Run,
     run(code, str(tmp_path / "data"))
 
 
+def test_django_finds_the_directory_of_the_application_after_a_chdir(run: Run, tmp_path: Path) -> None:
+    code = """
+        import os, sys, ringkeep
+        from ringkeep.django import RingkeepCache
+
+        os.chdir(sys.argv[1])
+        db = ringkeep.from_env("data")
+        os.mkdir("elsewhere")
+        os.chdir("elsewhere")
+        RingkeepCache("data", {}).set("k", 1)
+        assert list(db.bucket("cache")) == [b"django::1:k"] and os.listdir() == []
+    """
+    run(code, str(tmp_path))
+
+
 def test_django_counts_every_increment_and_keeps_the_expiry(ring: Ring) -> None:
     cache = RingkeepCache(ring.uri, {})
 

@@ -475,6 +475,9 @@ void a_failed_condition_gives_the_present_value(void) {
   GIVES(RK_OK, rk_put(b, key, rk_str("old"), NULL, &r, &err));
   uint64_t version = rk_receipt_version(r);
   rk_receipt_free(r);
+  rk_opts with_context = RK_OPTS_INIT;
+  with_context.context = rk_str("context");
+  REFUSED(rk_clear(b, NULL, &with_context, NULL, &err));
   o.if_match = 0;
   GIVES(RK_CONDITION_FAILED, rk_put(b, key, rk_str("new"), &o, &r, &full));
   HOLDS(r == NULL && version > 0 && rk_entry_version(found) == version && rk_entry_value(found, 0).len == 3);

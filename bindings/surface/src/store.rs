@@ -275,14 +275,19 @@ impl StoreHandle {
         self.0.heirs.get()
     }
 
+    fn check_directory(&self) -> Result<()> {
+        match &self.0.opened {
+            Some(Opened::Attached(attached, _)) => attached.check_directory(),
+            _ => Ok(()),
+        }
+    }
+
     /// Attaches or connects again in a forked child. The result is its `heir`.
     pub fn reopen(&self) -> Op<Self> {
         if self.is_closed() {
             return Op::ready(Err(crate::runtime::closed()));
         }
-        if let Some(Opened::Attached(attached, _)) = &self.0.opened
-            && let Err(error) = attached.check_directory()
-        {
+        if let Err(error) = self.check_directory() {
             return Op::ready(Err(error));
         }
         let opening = match &self.0.origin {
@@ -299,6 +304,7 @@ impl StoreHandle {
         let inherited = self.clone();
         let adopting = async move {
             let heir = opening.into_future().await?;
+            inherited.check_directory()?;
             inherited
                 .0
                 .heirs

@@ -1,6 +1,6 @@
 //! Checks and resolves the paths in settings and arguments.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use super::{Settings, TlsSettings};
 use crate::error::{Error, Result};
@@ -42,10 +42,17 @@ pub fn check_path(name: &str, path: &Path) -> Result<()> {
 /// [`check_path`] refuses, stays as it is.
 #[must_use]
 pub fn absolute_path(path: &Path) -> PathBuf {
-    match (check_path("path", path), std::path::absolute(path)) {
-        (Ok(()), Ok(absolute)) => absolute,
-        _ => path.to_owned(),
+    if check_path("path", path).is_err() {
+        return path.to_owned();
     }
+    // `../data` must stay valid if the working directory is removed.
+    let is_step = |part: &Component<'_>| matches!(part, Component::CurDir | Component::ParentDir);
+    let steps: PathBuf = path.components().take_while(is_step).collect();
+    let resolved = match (std::fs::canonicalize(&steps), path.strip_prefix(&steps)) {
+        (Ok(start), Ok(rest)) if cfg!(unix) => Ok(start.join(rest)),
+        _ => std::path::absolute(path),
+    };
+    resolved.unwrap_or_else(|_| path.to_owned())
 }
 
 impl Settings {
@@ -76,6 +83,23 @@ impl TlsSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(unix)]
+    #[test]
+    fn an_absolute_path_does_not_lead_through_the_working_directory() {
+        let here = std::env::current_dir().unwrap();
+        let above = here.parent().unwrap();
+        for (given, expected) in [
+            ("data", here.join("data")),
+            ("./../data", above.join("data")),
+            ("link/../data", here.join("link/../data")),
+            ("/data", "/data".into()),
+            ("s3://x", "s3://x".into()),
+            ("", "".into()),
+        ] {
+            assert_eq!(absolute_path(Path::new(given)), expected);
+        }
+    }
 
     #[test]
     fn a_text_that_is_not_meant_as_a_path_is_refused() {

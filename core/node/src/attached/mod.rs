@@ -463,7 +463,8 @@ impl AttachedCore {
         let node = (self.open)(self.settings.clone(), env).await?;
         // The presence of this process counts instead.
         node.incarnations.presence.lock().take();
-        let served = match self.check_open() {
+        // If the directory was deleted meanwhile, the node has created a new store.
+        let served = match self.check_open().and_then(|()| self.check_directory()) {
             Ok(()) => node.incarnations.serve_at_socket(&self.socket).await,
             closed => closed,
         };
