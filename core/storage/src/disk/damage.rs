@@ -126,6 +126,9 @@ impl Damage {
 impl Shared {
     /// Passes a read result through. `Corruption` and errors of the disk start a check.
     pub(super) fn noting<T>(&self, read: Result<T>) -> Result<T> {
+        if read.as_ref().is_err_and(calls_for_check) {
+            self.tables.home().check()?;
+        }
         read.inspect_err(|error| {
             if is_disk_failure(error) {
                 // A disk can fail again after a check has found nothing.
@@ -153,7 +156,7 @@ impl Shared {
     fn store_suspicion(&self) {
         // A read can outlast the close, after which the directory is no longer ours.
         let directory = self.directory.lock();
-        if directory.is_none() {
+        if directory.is_none() || self.tables.home().is_replaced() {
             return;
         }
         let path = self.tables.folder.join(SUSPECTED);

@@ -174,7 +174,9 @@ impl Directory {
 
     /// Whether it was deleted, or another process would open another directory under its name.
     pub(super) fn is_replaced(&self) -> bool {
-        self.lock.is_deleted() || fs::canonicalize(&self.named).is_ok_and(|path| path != self.path)
+        self.home.is_replaced()
+            || self.lock.is_deleted()
+            || fs::canonicalize(&self.named).is_ok_and(|path| path != self.path)
     }
 
     /// Reads the marker of the last run.

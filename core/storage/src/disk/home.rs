@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringkeep_base::error::{Error, Result};
 use ringkeep_platform::files;
@@ -13,29 +14,45 @@ pub(super) const REPLACED: &str = "the data directory or a folder in it was dele
 
 /// The path of a data directory, and the identity that it had at the start.
 #[derive(Clone, Debug)]
-pub(super) struct Home(Arc<(PathBuf, String)>);
+pub(super) struct Home(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    directory: PathBuf,
+    identity: String,
+    /// It stays set if the directory returns, because its files may have seemed to be missing or damaged meanwhile.
+    was_replaced: AtomicBool,
+}
 
 impl Home {
     pub(super) fn of(directory: &Path) -> io::Result<Self> {
-        let identity = files::identity(&fs::metadata(directory)?);
-        Ok(Self(Arc::new((directory.to_owned(), identity))))
+        Ok(Self(Arc::new(Inner {
+            directory: directory.to_owned(),
+            identity: files::identity(&fs::metadata(directory)?),
+            was_replaced: AtomicBool::new(false),
+        })))
     }
 
-    /// Fails unless the path still leads to that directory.
+    /// Whether the path leads to another directory or to none, now or at an earlier call.
+    pub(super) fn is_replaced(&self) -> bool {
+        let differs = match fs::metadata(&self.0.directory) {
+            Ok(found) => files::identity(&found) != self.0.identity,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        self.0.was_replaced.fetch_or(differs, Ordering::AcqRel) || differs
+    }
+
     pub(super) fn check_io(&self) -> io::Result<()> {
-        let (directory, identity) = &*self.0;
-        match fs::metadata(directory) {
-            Ok(found) if files::identity(&found) == *identity => Ok(()),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Err(io::Error::other(REPLACED)),
+        if self.is_replaced() {
+            return Err(io::Error::other(REPLACED));
         }
+        Ok(())
     }
 
     /// Like `check_io`, with the path in the error.
     pub(super) fn check(&self) -> Result<()> {
-        let (directory, _) = &*self.0;
         self.check_io()
-            .map_err(|error| Error::io(directory.display(), error))
+            .map_err(|error| Error::io(self.0.directory.display(), error))
     }
 
     pub(super) fn remove_file(&self, path: &Path) -> io::Result<()> {

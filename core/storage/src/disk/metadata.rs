@@ -372,7 +372,7 @@ impl MetadataFiles {
 
     /// Replaces the open files by new ones that reach as far.
     pub(super) fn renew(&mut self) {
-        if self.home.check().is_ok()
+        if !self.home.is_replaced()
             && let Some(open) = self.open.take()
         {
             let _fails_below = files::create_private_directory(&self.folder);

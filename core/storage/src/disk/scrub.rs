@@ -79,7 +79,7 @@ impl Scrub {
                 damaged = Some(table.id());
             }
         }
-        if self.checked != before && damaged.is_none() {
+        if self.checked != before && damaged.is_none() && !tables.home().is_replaced() {
             // Without the file, the next run starts a new pass.
             let path = tables.folder.join(POSITION);
             let _lost = fs::write(&path, self.checked.to_string());

@@ -72,7 +72,7 @@ impl Drop for Sstable {
             pinned.fetch_sub(self.bytes(), Ordering::Relaxed);
         }
         // A copy of this store has a table with the same name.
-        if self.table.is_deleted.load(Ordering::Acquire) && self.home.check().is_err() {
+        if self.table.is_deleted.load(Ordering::Acquire) && self.home.is_replaced() {
             self.table.is_deleted.store(false, Ordering::Release);
         }
     }

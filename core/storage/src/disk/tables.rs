@@ -93,6 +93,10 @@ impl Tables {
             .fetch_max(other.files.new_id(), Ordering::AcqRel);
     }
 
+    pub(super) fn home(&self) -> &Home {
+        &self.files.home
+    }
+
     /// The last batch in tables.
     pub(super) fn persisted(&self) -> Lsn {
         self.view().flushed
@@ -124,9 +128,9 @@ impl Tables {
         let next_number = self.files.next.load(Ordering::Acquire);
         let list = new.list(next_number);
         // After a move, the new tables may be in another directory, too.
-        self.files.home.check()?;
+        self.home().check()?;
         list.write(&self.folder)?;
-        if self.files.home.check().is_ok() {
+        if !self.home().is_replaced() {
             manifest::keep_spare(&self.folder);
         }
         let kept: BTreeSet<u64> = new.iter().map(|table| table.id()).collect();
@@ -245,6 +249,8 @@ impl Tables {
             if is_suspect(table.id())
                 && !salvage::is_whole(&table.path, table.checksum().into_u128())?
             {
+                // In another directory, each table would seem to be lost.
+                self.home().check()?;
                 let id = self.files.new_id();
                 salvaged.push(salvage::salvage_open(
                     table,
@@ -253,6 +259,7 @@ impl Tables {
                 )?);
             }
         }
+        self.home().check()?;
         Ok(salvaged)
     }
 

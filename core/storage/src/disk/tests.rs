@@ -664,6 +664,33 @@ fn a_moved_engine_loses_no_write_and_leaves_the_store_in_its_place_alone() {
 
 #[cfg(unix)]
 #[test]
+fn the_tables_of_a_directory_that_was_away_for_a_moment_do_not_count_as_lost() {
+    let folder = TempDir::new().unwrap();
+    let [path, moved, other] = ["data", "moved", "other"].map(|name| folder.path().join(name));
+    open(&other).unwrap().close().unwrap();
+    let engine = open(&path).unwrap();
+    put(&engine, 1).unwrap();
+    engine.shared.flush().unwrap();
+    engine.shared.tables.release_files();
+    let before = contents(&other);
+
+    fs::rename(&path, &moved).unwrap();
+    fs::rename(&other, &path).unwrap();
+    assert_eq!(engine.get(&key(1)).unwrap_err().kind(), ErrorKind::Io);
+    engine.shared.suspect_damage();
+    let _refused = engine.shared.salvage();
+    fs::rename(&path, &other).unwrap();
+    fs::rename(&moved, &path).unwrap();
+
+    assert!(!engine.shared.damage.is_found());
+    assert!(engine.close().is_err());
+    drop(engine);
+    assert!(contents(&other) == before);
+    assert!(open(&path).unwrap().get(&key(1)).unwrap().is_some());
+}
+
+#[cfg(unix)]
+#[test]
 fn an_engine_whose_link_is_pointed_elsewhere_refuses_writes() {
     let folder = TempDir::new().unwrap();
     let link = folder.path().join("data");
