@@ -204,6 +204,7 @@ impl NodeCore {
         let listener = LocalTransport::new(&self.env, limits).listen(path).await?;
         self.shutdown
             .keep(serve(&self.env, listener, Service::of(self), limits));
+        self.shutdown.note_socket(path);
         Ok(())
     }
 

@@ -54,6 +54,11 @@ impl NodeCore {
     }
 }
 
+fn identity(path: &str) -> Option<String> {
+    let file = std::fs::metadata(path).ok()?;
+    Some(ringkeep_platform::files::identity(&file))
+}
+
 /// Stops the parts of a node in order, and owns its ports until then.
 pub(crate) struct Shutdown {
     context: NodeContext,
@@ -62,6 +67,8 @@ pub(crate) struct Shutdown {
     departures: Arc<Departures>,
     /// The listeners through which clients and other members connect.
     listeners: Mutex<Vec<Serving>>,
+    /// The path and the identity of the socket in the data directory.
+    socket: Mutex<Option<(String, String)>>,
     /// The members that did not answer when this one stopped serving.
     missed: Mutex<BTreeSet<NodeNumber>>,
 }
@@ -79,6 +86,7 @@ impl Shutdown {
             gate: Arc::clone(gate),
             departures: Arc::clone(departures),
             listeners: Mutex::default(),
+            socket: Mutex::default(),
             missed: Mutex::default(),
         }
     }
@@ -150,10 +158,17 @@ impl Shutdown {
         self.context.engine.close().and(archived)
     }
 
-    /// Many tools cannot copy a socket. If this node was killed, the socket may be that of the next process.
+    /// Remembers the socket at which this node has begun to listen.
+    pub(crate) fn note_socket(&self, path: &str) {
+        *self.socket.lock() = identity(path).map(|identity| (path.to_owned(), identity));
+    }
+
+    /// Many tools cannot copy a socket. After a kill of this node or a move of its directory, the path may be that of
+    /// another one.
     fn remove_socket(&self) {
         let NodeContext { env, settings, .. } = &self.context;
-        if let Some(Ok(socket)) = settings.path.as_deref().map(crate::attached::socket_in)
+        if let Some((socket, own)) = self.socket.lock().take()
+            && identity(&socket) == Some(own)
             && !settings.ephemeral
             && !env.stopped()
         {

@@ -112,6 +112,7 @@ async fn no_process_goes_on_with_another_store_at_its_path() {
         assert_eq!(path.exists(), has_successor);
         if let Some(successor) = successor {
             assert_eq!(successor.default_bucket().get("b").await.unwrap(), None);
+            assert!(path.join("attach.sock").exists());
             successor.close(None).await.unwrap();
         }
     }
