@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 from collections.abc import Mapping, Sequence
@@ -12,8 +11,16 @@ from typing import Any
 from ._ringkeep import redact
 from .errors import InvalidArgument, IoError
 
-#: Where the paths of the calls of `from_env` have last led. An adapter opens them later, perhaps after a `chdir`.
-directories: dict[str, str] = {}
+
+def working_directory() -> str | None:
+    try:
+        return os.getcwd()
+    except OSError:
+        return None
+
+
+#: The first open imports this module.
+FIRST_WORKING_DIRECTORY = working_directory()
 
 
 def node_settings(arguments: dict[str, Any], defaults: Mapping[str, Any] | None) -> tuple[str | None, str]:
@@ -49,12 +56,7 @@ def environment(path: Any, wait_for_ready: bool) -> tuple[str | None, list[tuple
     variables = dict(os.environ)
     if not wait_for_ready:
         variables["RINGKEEP_WAIT_FOR_READY"] = "false"
-    text = None if path is None else path_text(path)
-    if given := variables.get("RINGKEEP_PATH", text):
-        # The open reports an invalid path.
-        with contextlib.suppress(OSError, ValueError):
-            directories[given] = os.path.realpath(given)
-    return text, list(variables.items())
+    return None if path is None else path_text(path), list(variables.items())
 
 
 def client_options(options: Mapping[str, Any]) -> str:

@@ -6,8 +6,8 @@ import os
 import threading
 
 from . import connect, from_env
-from ._ringkeep import Bucket, Store, open_from_env
-from ._settings import directories
+from ._ringkeep import Bucket, Store
+from ._settings import FIRST_WORKING_DIRECTORY, working_directory
 from .errors import InvalidArgument, NoSuchBucket
 
 #: By process id, because a child can use neither a node in the memory of its parent nor a lock that was held at the fork.
@@ -25,12 +25,12 @@ def shared_store(location: str) -> Store:
 
 
 def _open(location: str) -> Store:
-    """Like `from_env`, but a relative path leads where it did for the application, or for the parent of this process."""
-    variables = dict(os.environ)
-    earlier = directories.get(variables.pop("RINGKEEP_PATH", location))
-    if earlier is None or not os.path.isdir(earlier):
-        return from_env(location or None)
-    return open_from_env(earlier, list(variables.items()))
+    """Like `from_env`. But an adapter opens late, so after a `chdir` it must not create a second store unnoticed."""
+    path = os.environ.get("RINGKEEP_PATH", location)
+    is_relative = bool(path) and not os.path.isabs(path) and not os.environ.get("RINGKEEP_CONNECT")
+    if is_relative and working_directory() != FIRST_WORKING_DIRECTORY and not os.path.isdir(path):
+        raise InvalidArgument("the working directory has changed, and the relative path leads to no store: give an absolute path")
+    return from_env(location or None)
 
 
 def cache_bucket(store: Store, name: str, max_bytes: int) -> Bucket[bytes]:

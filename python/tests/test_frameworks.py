@@ -109,16 +109,19 @@ def test_django_shares_a_node_between_threads_and_with_the_application(run: Run,
     run(code, str(tmp_path / "data"))
 
 
-def test_django_finds_the_directory_of_the_application_after_a_chdir(run: Run, tmp_path: Path) -> None:
+def test_django_creates_no_second_store_after_a_chdir(run: Run, tmp_path: Path) -> None:
     code = """
-        import os, sys, ringkeep
-        from ringkeep.django import RingkeepCache
+        import os, sys, pytest, ringkeep
 
         os.chdir(sys.argv[1])
-        db = ringkeep.from_env("data")
+        db = ringkeep.from_env("./data")
         os.mkdir("elsewhere")
         os.chdir("elsewhere")
-        RingkeepCache("data", {}).set("k", 1)
+        from ringkeep.django import RingkeepCache
+
+        with pytest.raises(ringkeep.errors.InvalidArgument, match="give an absolute path"):
+            RingkeepCache("data", {}).set("k", 1)
+        RingkeepCache("../data", {}).set("k", 1)
         assert list(db.bucket("cache")) == [b"django::1:k"] and os.listdir() == []
     """
     run(code, str(tmp_path))
