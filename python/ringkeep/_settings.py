@@ -11,16 +11,15 @@ from typing import Any
 from ._ringkeep import redact
 from .errors import InvalidArgument, IoError
 
+#: Where `from_env` was called with a path. An adapter opens its store later, perhaps after a `chdir`.
+working_directories: set[str | None] = set()
+
 
 def working_directory() -> str | None:
     try:
         return os.getcwd()
     except OSError:
         return None
-
-
-#: The first open imports this module.
-FIRST_WORKING_DIRECTORY = working_directory()
 
 
 def node_settings(arguments: dict[str, Any], defaults: Mapping[str, Any] | None) -> tuple[str | None, str]:
@@ -54,6 +53,8 @@ def node_settings(arguments: dict[str, Any], defaults: Mapping[str, Any] | None)
 def environment(path: Any, wait_for_ready: bool) -> tuple[str | None, list[tuple[str, str]]]:
     """Returns the path and the variables of `from_env`."""
     variables = dict(os.environ)
+    if path is not None or "RINGKEEP_PATH" in variables:
+        working_directories.add(working_directory())
     if not wait_for_ready:
         variables["RINGKEEP_WAIT_FOR_READY"] = "false"
     return None if path is None else path_text(path), list(variables.items())

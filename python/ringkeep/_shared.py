@@ -7,11 +7,13 @@ import threading
 
 from . import connect, from_env
 from ._ringkeep import Bucket, Store
-from ._settings import FIRST_WORKING_DIRECTORY, working_directory
-from .errors import InvalidArgument, NoSuchBucket
+from ._settings import working_directories, working_directory
+from .errors import Forked, InvalidArgument, NoSuchBucket
 
 #: By process id, because a child can use neither a node in the memory of its parent nor a lock that was held at the fork.
 _processes: dict[int, tuple[threading.Lock, dict[str, Store]]] = {}
+#: The stores that a forked child inherits. Their paths are resolved, and they notice if their directory has moved.
+_latest: dict[str, Store] = {}
 _known_buckets: set[tuple[Store, str]] = set()
 
 
@@ -20,15 +22,29 @@ def shared_store(location: str) -> Store:
     lock, stores = _processes.setdefault(os.getpid(), (threading.Lock(), {}))
     with lock:
         if location not in stores:
-            stores[location] = connect(location) if "://" in location else _open(location)
+            if not _is_usable(_latest.get(location)):
+                _latest[location] = connect(location) if "://" in location else _open(location)
+            stores[location] = _latest[location]
         return stores[location]
+
+
+def _is_usable(inherited: Store | None) -> bool:
+    if inherited is None:
+        return False
+    try:
+        inherited.bucket("default")
+    except Forked:
+        return False
+    return True
 
 
 def _open(location: str) -> Store:
     """Like `from_env`. But an adapter opens late, so after a `chdir` it must not create a second store unnoticed."""
     path = os.environ.get("RINGKEEP_PATH", location)
     is_relative = bool(path) and not os.path.isabs(path) and not os.environ.get("RINGKEEP_CONNECT")
-    if is_relative and working_directory() != FIRST_WORKING_DIRECTORY and not os.path.isdir(path):
+    has_store = os.path.exists(os.path.join(path, "FORMAT"))
+    has_moved = bool(working_directories - {working_directory()})
+    if is_relative and has_moved and not has_store:
         raise InvalidArgument("the working directory has changed, and the relative path leads to no store: give an absolute path")
     return from_env(location or None)
 

@@ -115,14 +115,36 @@ def test_django_creates_no_second_store_after_a_chdir(run: Run, tmp_path: Path) 
 
         os.chdir(sys.argv[1])
         db = ringkeep.from_env("./data")
-        os.mkdir("elsewhere")
+        os.makedirs("elsewhere/data")
         os.chdir("elsewhere")
         from ringkeep.django import RingkeepCache
 
         with pytest.raises(ringkeep.errors.InvalidArgument, match="give an absolute path"):
             RingkeepCache("data", {}).set("k", 1)
         RingkeepCache("../data", {}).set("k", 1)
-        assert list(db.bucket("cache")) == [b"django::1:k"] and os.listdir() == []
+        assert list(db.bucket("cache")) == [b"django::1:k"] and os.listdir("data") == []
+    """
+    run(code, str(tmp_path))
+
+
+def test_django_in_a_forked_child_uses_the_directory_of_its_parent(run: Run, tmp_path: Path) -> None:
+    code = """
+        import os, sys, pytest, ringkeep
+        from ringkeep.django import RingkeepCache
+
+        def in_child(check):
+            if os.fork() == 0:
+                os.chdir("/")
+                os._exit(not check())
+            assert os.wait()[1] == 0
+
+        os.chdir(sys.argv[1])
+        cache, in_memory = RingkeepCache("data", {}), RingkeepCache("", {})
+        cache.set("k", 1), in_memory.set("k", 1)
+        in_child(lambda: cache.get("k") == 1 and in_memory.add("k", 2))
+        os.rename("data", "moved")
+        in_child(lambda: pytest.raises(ringkeep.errors.IoError, cache.get, "k").match("deleted or moved"))
+        assert os.listdir() == ["moved"]
     """
     run(code, str(tmp_path))
 
