@@ -12,9 +12,10 @@ from .errors import Forked, InvalidArgument, NoSuchBucket
 
 #: By process id, because a child can use neither a node in the memory of its parent nor a lock that was held at the fork.
 _processes: dict[int, tuple[threading.Lock, dict[str, Store]]] = {}
-#: The stores that a forked child inherits. Their paths are resolved, and they notice if their directory has moved.
-_latest: dict[str, Store] = {}
-_known_buckets: set[tuple[Store, str]] = set()
+#: The stores that a forked child with the same variables inherits. They notice if their directory has moved.
+_latest: dict[tuple[str, frozenset[tuple[str, str]]], Store] = {}
+#: With the process id, so that a new worker creates a bucket again that was dropped.
+_known_buckets: set[tuple[int, Store, str]] = set()
 
 
 def shared_store(location: str) -> Store:
@@ -22,9 +23,11 @@ def shared_store(location: str) -> Store:
     lock, stores = _processes.setdefault(os.getpid(), (threading.Lock(), {}))
     with lock:
         if location not in stores:
-            if not _is_usable(_latest.get(location)):
-                _latest[location] = connect(location) if "://" in location else _open(location)
-            stores[location] = _latest[location]
+            variables = frozenset(item for item in os.environ.items() if item[0].startswith("RINGKEEP_"))
+            origin = (location, variables)
+            if not _is_usable(_latest.get(origin)):
+                _latest[origin] = connect(location) if "://" in location else _open(location)
+            stores[location] = _latest[origin]
         return stores[location]
 
 
@@ -59,12 +62,13 @@ def cache_bucket(store: Store, name: str, max_bytes: int) -> Bucket[bytes]:
             return False
         return True
 
-    if (store, name) not in _known_buckets and not exists():
+    known = (os.getpid(), store, name)
+    if known not in _known_buckets and not exists():
         try:
             store.cluster.create_bucket(name, max_bytes=max_bytes)
         except InvalidArgument:
             # Another process may have created it with other settings.
             if not exists():
                 raise
-    _known_buckets.add((store, name))
+    _known_buckets.add(known)
     return store.bucket(name)

@@ -149,6 +149,28 @@ def test_django_in_a_forked_child_uses_the_directory_of_its_parent(run: Run, tmp
     run(code, str(tmp_path))
 
 
+def test_django_in_a_forked_child_follows_its_variables_and_creates_a_dropped_bucket(run: Run, tmp_path: Path) -> None:
+    code = """
+        import os, sys, ringkeep
+        from ringkeep.django import RingkeepCache
+
+        def child_adds(**variables):
+            if os.fork() == 0:
+                os.environ.update(variables)
+                os._exit(not RingkeepCache("data", {}).add("k", 2))
+            return os.wait()[1] == 0
+
+        os.chdir(sys.argv[1])
+        RingkeepCache("data", {}).set("k", 1)
+        assert not child_adds()
+        assert child_adds(RINGKEEP_PATH=os.path.abspath("other"))
+        with ringkeep.from_env("data") as db:
+            db.cluster.drop_bucket("cache")
+        assert child_adds()
+    """
+    run(code, str(tmp_path))
+
+
 def test_django_counts_every_increment_and_keeps_the_expiry(ring: Ring) -> None:
     cache = RingkeepCache(ring.uri, {})
 

@@ -47,6 +47,8 @@ pub struct Archive {
     pub(crate) memory_bytes: u64,
     secrets: Arc<Secrets>,
     known: Mutex<Option<StoredHead>>,
+    /// When the archive was created that the cluster has at this URL.
+    expected_ms: Mutex<Option<u64>>,
     rewinds: AtomicU64,
     /// The next `Ledger::scrubbed_ms`.
     pub(crate) scrubbed_ms: AtomicU64,
@@ -69,6 +71,7 @@ impl Archive {
             memory_bytes,
             secrets: Arc::new(Secrets::new(secret)),
             known: Mutex::new(None),
+            expected_ms: Mutex::new(None),
             rewinds: AtomicU64::new(0),
             scrubbed_ms: AtomicU64::new(0),
             unreadable: Mutex::default(),
@@ -83,6 +86,7 @@ impl Archive {
             memory_bytes: self.memory_bytes,
             secrets: Arc::clone(&self.secrets),
             known: Mutex::new(None),
+            expected_ms: Mutex::new(None),
             rewinds: AtomicU64::new(0),
             scrubbed_ms: AtomicU64::new(0),
             unreadable: Mutex::default(),
@@ -93,7 +97,8 @@ impl Archive {
     /// Reads the head. `None` only if the server says that there is none, and no segment or copy exists either.
     ///
     /// # Errors
-    /// `Unauthorized` for a wrong secret, `Corruption`, `VersionMismatch`, and errors of `Objects`.
+    /// `Unauthorized` for a wrong secret, `Corruption`, `VersionMismatch`, and errors of `Objects`. `Io` if an archive is
+    /// expected, and this process has never found one.
     pub fn read_head(&self) -> BoxFuture<'_, Result<Option<Arc<Head>>>> {
         Box::pin(async move {
             if let Some(stored) = self.fetch().await? {
@@ -102,10 +107,46 @@ impl Archive {
             if self.requests.list(HISTORY).await?.is_empty()
                 && self.requests.list(SEGMENTS).await?.is_empty()
             {
+                // A process that has found it before looks in the right place, so it was deleted.
+                if self.known_head().is_none() && self.expected_ms.lock().is_some() {
+                    return Err(misplaced("finds nothing"));
+                }
                 return Ok(None);
             }
             // Another process may have created the archive since the first read.
             Ok(Some(self.fetch_existing().await?.head))
+        })
+    }
+
+    /// Notes that the cluster has an archive at this URL, with its `Head::created_ms`. The same URL can lead this process
+    /// to another place, if it lacks a mount or has another endpoint. It must not create a second archive there.
+    pub fn expect(&self, created_ms: u64) {
+        *self.expected_ms.lock() = Some(created_ms);
+    }
+
+    /// The `Head::created_ms` of the archive that this process has found, or else expects.
+    #[must_use]
+    pub fn created_ms(&self) -> Option<u64> {
+        let found_ms = self.known_head().map(|head| head.created_ms);
+        found_ms.or(*self.expected_ms.lock())
+    }
+
+    /// Checks that the URL leads to the expected archive. Once it has, this sends no request.
+    ///
+    /// # Errors
+    /// `Io` if it does not, and the errors of `read_head`.
+    pub fn check_place(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let is_expected = |head: Option<Arc<Head>>| {
+                let found_ms = head.map(|head| head.created_ms);
+                self.expected_ms
+                    .lock()
+                    .is_none_or(|expected_ms| found_ms == Some(expected_ms))
+            };
+            if is_expected(self.known_head()) || is_expected(self.read_head().await?) {
+                return Ok(());
+            }
+            Err(misplaced("does not find that one"))
         })
     }
 
@@ -416,4 +457,12 @@ impl Archive {
         }
         *known = Some(stored);
     }
+}
+
+fn misplaced(finding: &str) -> Error {
+    let text = format!(
+        "the cluster has an archive at this URL, but this node {finding} there: mount its volume, or correct the \
+        endpoint. If it was deleted, use another prefix"
+    );
+    Error::new(ErrorKind::Io, text)
 }

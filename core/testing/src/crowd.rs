@@ -250,7 +250,7 @@ fn ack_bytes(ack: &Ack) -> u64 {
 
 fn delta_bytes(states: &[GossipState]) -> u64 {
     bytes_of(Kind::GossipDelta(control::GossipDelta {
-        cluster: ClusterId::default(),
         states: states.to_vec(),
+        ..control::GossipDelta::default()
     }))
 }

@@ -59,6 +59,8 @@ pub enum Answer {
 /// Status of the cluster as one member sees it.
 #[derive(Debug)]
 pub struct Status {
+    /// Whether it calls the cluster `healthy`.
+    pub is_healthy: bool,
     /// Number of copies that are being compared or moved, plus pending hints.
     pub unsettled: u64,
     /// Member states by id.
@@ -206,7 +208,9 @@ impl Member {
             .pointer("/metrics/replicas_out_of_sync")
             .and_then(whole);
         let unsettled = unsettled.ok_or("no replicas_out_of_sync")?;
+        let health = report.pointer("/status/health").and_then(Value::as_str);
         let mut status = Status {
+            is_healthy: health == Some("healthy"),
             unsettled,
             states: BTreeMap::new(),
             owed: BTreeMap::new(),

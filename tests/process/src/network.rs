@@ -181,6 +181,15 @@ impl Network {
         )
     }
 
+    /// Drops the packets above 1,400 bytes in one direction, as a tunnel does that reports no error.
+    ///
+    /// # Errors
+    /// `nft` fails.
+    pub fn drop_large(&self, from: usize, to: usize) -> Result<(), Failure> {
+        let rule = format!("ip daddr {} ip length > 1400 drop", self.ip(to));
+        self.rule(from, &rule)
+    }
+
     /// Removes the faults of all outgoing links of a machine.
     ///
     /// # Errors

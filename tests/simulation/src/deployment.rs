@@ -276,6 +276,11 @@ impl Deployment {
         }
     }
 
+    /// Lets the URL of the archive lead the next process of a replica to this bucket.
+    pub fn set_bucket(&self, replica: u32, bucket: &MemoryObjects) {
+        self.with(replica, |one| one.objects = bucket.handle());
+    }
+
     /// Lets the requests of a replica to the bucket fail, or work again.
     pub fn cut_off_bucket(&self, replica: u32, is_cut_off: bool) {
         self.with(replica, |one| one.objects.set_cut_off(is_cut_off));

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::access::expect_archive;
 use crate::NodeCore;
 use crate::notice;
 use ringkeep_archive::{Archive, Head, Mark, Writer};
@@ -91,9 +92,15 @@ impl HeadWriter {
 
     /// Creates the archive for this cluster, unless it exists. Returns its head.
     pub(super) async fn read_or_create(&self) -> Result<Arc<Head>> {
-        if let Some(head) = self.archive.read_head().await? {
-            return Ok(head);
-        }
+        let head = match self.archive.read_head().await? {
+            Some(head) => head,
+            None => self.create().await?,
+        };
+        expect_archive(&self.core, head.created_ms);
+        Ok(head)
+    }
+
+    async fn create(&self) -> Result<Arc<Head>> {
         let topology = self.topology()?;
         // A cluster that has served nobody lacks nothing.
         let complete_ms = topology.opening.then(|| self.core.env.unix_ms());

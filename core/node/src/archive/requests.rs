@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::access::expect_archive;
 use super::power::{has_lost_power, learn_power_failures, power_failures};
 use super::status::{ArchiveStatus, Heard, is_permanent};
 use super::watermark::{raise_watermark, watermark};
@@ -102,6 +103,11 @@ pub(super) fn hear_archiver(core: &NodeCore, news: ArchiveNews, from: NodeNumber
     if core.settings.archive.is_some() {
         let archived_ms = news.eventual_ms.unwrap_or(0);
         serving.eventual.collector.set_archived_ms(archived_ms);
+    }
+    if let Some(created_ms) = news.created_ms
+        && core.archive_status.has_url(&news.url)
+    {
+        expect_archive(core, created_ms);
     }
     core.archive_status.hear(news, from, serving.number);
 }

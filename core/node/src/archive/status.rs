@@ -71,6 +71,8 @@ pub(crate) struct ArchiveStatus {
     interval: Duration,
     /// This node's setting `archive`.
     url: Option<String>,
+    /// This node's setting `archive_caches`.
+    wants_caches: bool,
     /// `None` without the setting `archive`. The other members may have it.
     archive: Option<Arc<Archive>>,
     life: Arc<SharedLife>,
@@ -116,6 +118,7 @@ impl ArchiveStatus {
             env: env.clone(),
             interval: Duration::from_millis(settings.archive_interval_ms),
             url: settings.archive.clone(),
+            wants_caches: settings.archive_caches,
             archive,
             heard: Watched::new(heard),
             lower_heard: Watched::new(None),
@@ -275,18 +278,28 @@ impl ArchiveStatus {
         }
     }
 
-    /// The error for an archiver that writes another archive than this node has in its settings.
+    /// Whether this node's setting `archive` is this URL.
+    pub(super) fn has_url(&self, url: &str) -> bool {
+        let own = self.url.as_deref();
+        own.is_some_and(|own| own.trim_end_matches('/') == url.trim_end_matches('/'))
+    }
+
+    /// The error for an archiver that does not write what this node's settings ask for.
     pub(super) fn mismatch(&self) -> Option<Error> {
         let heard = self.heard.get();
         let own = self.url.as_ref()?;
         let is_fresh = heard.from.is_some() && self.age(&heard) < LAG_ALLOWANCE;
-        let differs = heard.news.url.trim_end_matches('/') != own.trim_end_matches('/');
-        (is_fresh && differs).then(|| {
-            Error::invalid(format!(
+        if !is_fresh {
+            return None;
+        }
+        if !self.has_url(&heard.news.url) {
+            return Some(Error::invalid(format!(
                 "this node has the archive {own}, but the cluster writes {}: give all members the same one",
                 heard.news.url
-            ))
-        })
+            )));
+        }
+        let text = "this node has archive_caches, but the member that uploads lacks it: give it to all members";
+        (self.wants_caches && !heard.news.has_caches).then(|| Error::invalid(text))
     }
 
     /// Whether the archiver reports any failure.

@@ -61,6 +61,11 @@ impl Incarnations {
         disk: Arc<dyn Engine>,
         listener: Option<Box<dyn Listener>>,
     ) -> Result<Arc<Self>> {
+        if let (Some(archive), Some(url)) = (&host.archive, &host.settings.archive)
+            && let Some(created_ms) = marks::archive(disk.as_ref(), url)
+        {
+            archive.expect(created_ms);
+        }
         let former = marks::former(disk.as_ref(), capabilities(&host.env))?;
         let (engine, incarnation) = if former.is_none() {
             (Arc::clone(&disk), Incarnation::Plain)

@@ -18,6 +18,8 @@ pub(crate) const READY: &str = "node/ready";
 pub(crate) const UPLOADED: &str = "node/uploaded";
 /// Exists if the member has found damage in the archive, and has not seen its end.
 pub(crate) const ARCHIVE_DAMAGED: &str = "node/archive-damaged";
+/// When the archive of the cluster was created, in Unix milliseconds, and its URL.
+const ARCHIVE: &str = "node/archive";
 /// The partitions that a new era has given back to the member, until the topology reports them as lost.
 pub(super) const REGAINED: &str = "node/regained";
 /// The `Cause`, once the node is no longer a member.
@@ -70,6 +72,24 @@ pub(super) fn set_worked_ms(engine: &dyn Engine, unix_ms: u64) {
         WORKED,
         Bytes::copy_from_slice(&unix_ms.to_be_bytes()),
     );
+}
+
+/// When the archive was created that the cluster has had at this URL.
+pub(super) fn archive(engine: &dyn Engine, url: &str) -> Option<u64> {
+    let mut stored = engine.get(&meta_key(ARCHIVE)).ok().flatten()?;
+    let created_ms = stored.try_get_u64().ok()?;
+    (stored == url.trim_end_matches('/')).then_some(created_ms)
+}
+
+pub(crate) fn set_archive(engine: &dyn Engine, url: &str, created_ms: u64) {
+    if archive(engine, url) != Some(created_ms) {
+        let url = url.trim_end_matches('/').as_bytes();
+        store(
+            engine,
+            ARCHIVE,
+            [&created_ms.to_be_bytes(), url].concat().into(),
+        );
+    }
 }
 
 pub(crate) fn regained(engine: &dyn Engine) -> Result<BTreeSet<PartitionId>> {

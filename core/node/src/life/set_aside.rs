@@ -252,6 +252,7 @@ impl SetAside {
             return Ok(!names.is_empty());
         };
         for name in &names {
+            archive.check_place().await?;
             local.move_set_aside(name, archive).await?;
             self.kept.lock().retain(|kept| kept != name);
             let url = set_aside_url(url, name);
@@ -333,6 +334,7 @@ impl SetAside {
         finding: &Finding,
         name: &str,
     ) -> Result<()> {
+        place.check_place().await?;
         let topology = directory.topology;
         let archive = place.set_aside_by(name);
         let head = Head {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
@@ -26,10 +27,10 @@ use ringkeep_membership::{Evidence, GossipState, MemberStateChange, Members, Ref
 use ringkeep_peers::{HealthObservation, Peers, TopologySource};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_wire::control::{self, Kind};
-use ringkeep_wire::{Hello, Request, Response, Role};
+use ringkeep_wire::{HELLO_BYTES, Hello, Request, Response, Role};
 
-/// How often a member dials the addresses of its seeds that belong to no member.
-const STRANGERS_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a member dials the addresses of its seeds that belong to no member, and tries one link with a large message.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Exchanges states with other members.
 pub(crate) struct Gossip {
@@ -111,11 +112,14 @@ impl Gossip {
     /// Gossips until this node closes.
     pub(crate) async fn run(self: Arc<Self>) {
         let interval = self.interval();
-        let mut strangers_due = self.env.deadline(STRANGERS_INTERVAL);
+        let mut checks_due = self.env.deadline(CHECK_INTERVAL);
+        let mut checks = 0;
         while !self.gate.is_closed() && !self.topology.standing.has_left() {
-            if strangers_due.passed() {
+            if checks_due.passed() {
                 self.ask_strangers();
-                strangers_due = self.env.deadline(STRANGERS_INTERVAL);
+                self.try_link(checks);
+                checks += 1;
+                checks_due = self.env.deadline(CHECK_INTERVAL);
             }
             let neighbours = self
                 .topology
@@ -246,6 +250,19 @@ impl Gossip {
                 strangers.retain(|address| members.iter().all(|member| member.address != *address));
                 join_all(strangers.iter().map(|address| gossip.ask_stranger(address))).await;
             });
+        }
+    }
+
+    /// Sends a large message to the neighbour whose turn it is. Gossip alone would not notice a link that has begun to drop
+    /// large packets. The connection then stalls, and no new one opens, because a hello is as large.
+    fn try_link(&self, turn: usize) {
+        let choose = |members: &mut Members| {
+            let neighbours = members.neighbours();
+            let at = turn.checked_rem(neighbours.len())?;
+            neighbours.iter().nth(at).copied()
+        };
+        if let Some(node) = self.topology.with_members(choose).flatten() {
+            self.send_delta(node, Vec::new(), Bytes::from_static(&[0; HELLO_BYTES]));
         }
     }
 
@@ -446,22 +463,26 @@ impl Gossip {
         });
         self.locate_members();
         self.judge();
-        if let (Some(states), Some(topology)) = (
-            lacking.filter(|states| !states.is_empty()),
-            self.topology.current(),
-        ) {
-            let delta = Kind::GossipDelta(control::GossipDelta {
-                cluster: topology.cluster,
-                states,
-            });
-            let bytes = control::encode(delta);
-            self.bytes_sent
-                .fetch_add(bytes.len() as u64, Ordering::Relaxed);
-            // If this is lost, a later round sends it again.
-            let deadline = self.env.deadline(self.interval() * 2);
-            self.peers
-                .submit(node, Request::Control(bytes), deadline, Box::new(drop));
+        if let Some(states) = lacking.filter(|states| !states.is_empty()) {
+            self.send_delta(node, states, Bytes::new());
         }
+    }
+
+    fn send_delta(&self, node: NodeNumber, states: Vec<GossipState>, padding: Bytes) {
+        let Some(topology) = self.topology.current() else {
+            return;
+        };
+        let bytes = control::encode(Kind::GossipDelta(control::GossipDelta {
+            cluster: topology.cluster,
+            states,
+            padding,
+        }));
+        self.bytes_sent
+            .fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        // If this is lost, a later round sends it again.
+        let deadline = self.env.deadline(self.interval() * 2);
+        self.peers
+            .submit(node, Request::Control(bytes), deadline, Box::new(drop));
     }
 
     fn take_states(self: &Arc<Self>, states: Vec<GossipState>) {

@@ -17,6 +17,8 @@ mod frame;
 mod fuzz;
 mod gaps;
 mod home;
+#[cfg(all(test, unix))]
+mod home_tests;
 mod ingest;
 #[cfg(test)]
 mod ingest_tests;

@@ -94,6 +94,10 @@ messages! {
         would_recover: bool,
         /// The archiver's setting `archive`.
         url: String,
+        /// When the archive at that URL was created, in Unix milliseconds. `None` if the archiver knows of none.
+        created_ms: Option<u64>,
+        /// The archiver's setting `archive_caches`.
+        has_caches: bool,
     }
 
     /// Asks the archiver to archive all writes now.

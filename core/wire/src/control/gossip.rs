@@ -1,6 +1,9 @@
 //! Messages for gossip. The `membership` crate checks each state, so that one invalid state does not cost the others.
 
+use bytes::Bytes;
+
 use super::topology::PARTITIONS;
+use crate::hello::HELLO_BYTES;
 use crate::layout::extensible::{extensible, messages};
 use ringkeep_base::ids::ClusterId;
 use ringkeep_membership::gossip::{Ack, Syn};
@@ -27,6 +30,8 @@ messages! {
         cluster: ClusterId,
         /// The states that the receiver lacked.
         states: Vec<GossipState> = MEMBERS,
+        /// Zeros, which show whether the link carries large packets.
+        padding: Bytes = HELLO_BYTES,
     }
 
     /// Confirms a `GossipDelta`.

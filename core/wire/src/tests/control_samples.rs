@@ -354,6 +354,7 @@ fn gossip() -> Samples {
         digests: vec![digest],
     };
     let delta = control::GossipDelta {
+        padding: Bytes::from_static(&[0; 3]),
         cluster: CLUSTER,
         states: vec![state(3)],
     };
@@ -632,6 +633,8 @@ fn archive() -> Samples {
         is_cut_off: true,
         would_recover: true,
         url: "s3://bucket/app".to_owned(),
+        created_ms: Some(6),
+        has_caches: true,
     };
     let ticket = control::ArchiveTicket {
         nonce: 5,

@@ -6,7 +6,9 @@
 
 use ringkeep_process::Failure;
 use ringkeep_process::load::Load;
-use ringkeep_process::member::{LOOKS_MAX, Member, POLL_INTERVAL, languages, start_ring, wait};
+use ringkeep_process::member::{
+    LOOKS_MAX, Member, POLL_INTERVAL, Status, languages, start_ring, wait,
+};
 use ringkeep_process::network::Network;
 use ringkeep_process::program::programs;
 use rustix::process::Signal;
@@ -308,4 +310,20 @@ fn no_acknowledged_write_is_lost_while_members_and_links_fail() -> Result<(), Fa
         .and_then(|text| text.parse().ok())
         .unwrap_or(usual);
     run(Network::new(MEMBERS)?, rounds)
+}
+
+#[test]
+#[ignore = "needs root, ip and nft"]
+fn an_idle_ring_is_not_healthy_while_a_link_drops_large_packets() -> Result<(), Failure> {
+    let folder = tempfile::tempdir()?;
+    let network = Network::new(3)?;
+    let programs = programs(env!("CARGO_BIN_EXE_ringkeep-process-node"), folder.path())?;
+    let mut members = start_ring(&network, &programs, folder.path(), 3)?;
+    let is_settled = |status: &Status| status.is_healthy && status.settled(None);
+    wait(&mut members, "get healthy", 0, is_settled)?;
+    network.drop_large(1, 2)?;
+    wait(&mut members, "notice", 0, |status| !status.is_healthy)?;
+    network.heal_all()?;
+    wait(&mut members, "get healthy again", 0, is_settled)?;
+    members.iter_mut().try_for_each(Member::end)
 }

@@ -6,6 +6,7 @@ mod archive_costs;
 mod archive_faults;
 mod archive_healing;
 mod archive_loads;
+mod archive_places;
 mod archive_seeds;
 mod archive_waits;
 mod availability;

@@ -1,0 +1,125 @@
+//! Members whose URL leads to another place than that of the others, or whose settings ask for more than is archived.
+
+use std::sync::Arc;
+
+use ringkeep::ErrorKind;
+use ringkeep_archive::MemoryObjects;
+use ringkeep_simulation::deployment::{Deployment, GRACE};
+
+use crate::archive::{SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, with_three};
+use crate::archive_faults::require_note;
+
+const MISPLACED: &str = "mount its volume";
+
+/// Starts a replica that finds this bucket at the URL of the archive.
+async fn add_misplaced(app: &Deployment, bucket: &Arc<MemoryObjects>) -> u32 {
+    let replica = app.create();
+    app.set_bucket(replica, bucket);
+    app.start(replica).await;
+    app.ready(replica).await;
+    replica
+}
+
+async fn require_no_archive(app: &Deployment, bucket: &MemoryObjects) {
+    let is_scratch = |name: &String| name.starts_with("scratch/");
+    app.require(
+        bucket.contents().keys().all(is_scratch),
+        "no second archive",
+    )
+    .await;
+}
+
+#[test]
+fn a_member_that_finds_no_archive_says_so_and_leaves_the_uploads_to_others() {
+    with_three(async |app| {
+        let elsewhere = MemoryObjects::new(&app.env, 1);
+        let misplaced = add_misplaced(app, &elsewhere).await;
+        app.env.sleep(SECOND * 40).await;
+        require_note(app, 0, MISPLACED).await;
+        // It gets the lowest number.
+        for old in 0..3 {
+            app.ready(app.add().await).await;
+            app.stop(&[old]).await;
+        }
+        app.env.sleep(SECOND * 60).await;
+        require_note(app, misplaced, MISPLACED).await;
+        require_no_archive(app, &elsewhere).await;
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn releases_that_all_find_no_archive_create_none() {
+    with_three(async |app| {
+        let elsewhere = MemoryObjects::new(&app.env, 1);
+        for old in 0..7 {
+            add_misplaced(app, &elsewhere).await;
+            app.stop(&[old]).await;
+        }
+        app.env.sleep(SECOND * 40).await;
+        require_note(app, 9, MISPLACED).await;
+        require_no_archive(app, &elsewhere).await;
+    });
+}
+
+#[test]
+fn a_store_that_restarts_without_its_archive_confirms_no_write_until_that_is_back() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        let elsewhere = MemoryObjects::new(&app.env, 1);
+        app.stop(&[0]).await;
+        app.set_bucket(0, &elsewhere);
+        app.start(0).await;
+        let waited = app.node(0).wait_archived(Some(SECOND * 30)).await;
+        assert_eq!(waited.unwrap_err().kind(), ErrorKind::Timeout);
+        require_note(app, 0, MISPLACED).await;
+        let closed = app.node(0).close(Some(GRACE)).await.unwrap_err();
+        assert!(closed.message().contains(MISPLACED), "{closed}");
+        app.kill(0);
+        require_no_archive(app, &elsewhere).await;
+
+        app.set_bucket(0, &app.objects);
+        app.start(0).await;
+        app.ready(0).await;
+        app.stop(&[0]).await;
+        app.add().await;
+        app.await_generation(2).await;
+    });
+}
+
+#[test]
+fn a_running_cluster_creates_a_deleted_archive_again() {
+    with_three(async |app| {
+        app.env.sleep(SECOND * 30).await;
+        for name in app.objects.contents().keys() {
+            app.objects.remove(name);
+        }
+        app.env.sleep(SECOND * 90).await;
+        for replica in app.running() {
+            let status = app.node(replica).status().await.unwrap();
+            app.require(status.health == "healthy", "a healthy cluster")
+                .await;
+        }
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_member_with_archive_caches_confirms_no_write_while_the_archiver_lacks_that_setting() {
+    with_three(async |app| {
+        app.configure(|settings| settings.archive_caches = true);
+        let new = app.add().await;
+        app.ready(new).await;
+        let error = app.node(new).wait_archived(None).await.unwrap_err();
+        assert!(error.message().contains("archive_caches"), "{error}");
+        app.env.sleep(SECOND * 5).await;
+        require_note(app, 0, "archive_caches").await;
+        app.node(0).wait_archived(None).await.unwrap();
+        for old in 0..3 {
+            app.ready(app.add().await).await;
+            app.stop(&[old]).await;
+        }
+        app.node(new).wait_archived(None).await.unwrap();
+    });
+}
