@@ -27,8 +27,9 @@ pub use agreement::{
     TopologyReply,
 };
 pub use archive::{
-    ArchiveMarks, ArchiveNews, ArchiveTicket, AskWatermark, FetchChanges, HurryArchive,
-    POWER_FAILURES_MAX, PollArchive, PolledArchive, PowerFailures, Watermark,
+    ArchiveMarks, ArchiveNews, ArchiveTicket, AskWatermark, FetchChanges, FindArchive,
+    FoundArchive, HurryArchive, POWER_FAILURES_MAX, PollArchive, PolledArchive, PowerFailures,
+    Watermark,
 };
 pub use archive_changes::{
     CHANGES_PAGE_ITEMS_MAX, ChangedRecord, ChangesPage, CopyChanges, PolledCopies,
@@ -113,6 +114,8 @@ kinds! {
     43 => MemoryReply(MemoryUse),
     44 => AskLoss(AskLoss),
     45 => LossReply(LossReply),
+    46 => FindArchive(FindArchive),
+    47 => FoundArchive(FoundArchive),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

@@ -3,15 +3,23 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use super::head::HeadWriter;
+use super::requests::ask_member;
 use crate::NodeCore;
 use crate::life::marks;
-use ringkeep_base::Result;
+use ringkeep_base::env::Deadline;
+use ringkeep_base::{NodeNumber, Result};
+use ringkeep_wire::control::{FindArchive, FoundArchive, Kind};
 
 const READ_INTERVAL: Duration = Duration::from_secs(20);
 /// The members together write once in this time, because writes cost money.
 const WRITE_INTERVAL: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// A member creates the archive after this time, even if some voters have not said whether they find one.
+const FIND_TIMEOUT: Duration = Duration::from_secs(5);
+const FIND_PAUSE: Duration = Duration::from_millis(20);
 
 /// Notes that the cluster has an archive at this node's URL, also for the next process.
 pub(super) fn expect_archive(core: &NodeCore, created_ms: u64) {
@@ -21,7 +29,50 @@ pub(super) fn expect_archive(core: &NodeCore, created_ms: u64) {
     }
 }
 
+/// Looks for the archive that another member is about to create.
+pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArchive> {
+    let status = &core.archive_status;
+    let Some(archive) = status.archive().filter(|_| status.has_url(url)) else {
+        return Ok(FoundArchive { created_ms: None });
+    };
+    if archive.created_ms().is_none() {
+        archive.read_head().await?;
+    }
+    Ok(FoundArchive {
+        created_ms: archive.created_ms(),
+    })
+}
+
 impl HeadWriter {
+    /// Asks the other voters for their archive. No archiver may have told this member of it yet, as in a new cluster.
+    pub(super) async fn expect_what_others_find(&self) -> Result<()> {
+        let core = &self.core;
+        let mut others = self.topology()?.voters.clone();
+        others.retain(|node| Some(*node) != core.topology.number());
+        let deadline = core.env.deadline(FIND_TIMEOUT);
+        let ask = |node: &NodeNumber| deadline.limit(self.ask_for_archive(*node, deadline));
+        for found in join_all(others.iter().map(ask)).await {
+            if let Ok(Some(created_ms)) = found {
+                expect_archive(core, created_ms);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks until a member answers or is down. A founder may not know yet that it is one.
+    async fn ask_for_archive(&self, node: NodeNumber, deadline: Deadline) -> Option<u64> {
+        let core = &self.core;
+        let url = core.settings.archive.clone()?;
+        while !core.peers.is_down(node) {
+            let request = Kind::FindArchive(FindArchive { url: url.clone() });
+            if let Ok(Kind::FoundArchive(found)) = ask_member(core, node, request, deadline).await {
+                return found.created_ms;
+            }
+            core.env.sleep(FIND_PAUSE).await;
+        }
+        None
+    }
+
     /// Tells the status whether this member can use the bucket, until the node closes.
     pub(super) async fn watch_access(self) {
         // This takes many requests, for which an objection has no time.

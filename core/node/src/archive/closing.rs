@@ -321,6 +321,10 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
             Ok(Err(error)) => failure = error,
             Err(_) => return Err(failure),
         }
+        // An attempt that fails at once never meets its time limit.
+        if deadline.passed() {
+            return Err(failure);
+        }
         env.sleep(backoff.jittered(env).min(deadline.remaining()))
             .await;
     }

@@ -101,6 +101,7 @@ impl HeadWriter {
     }
 
     async fn create(&self) -> Result<Arc<Head>> {
+        self.expect_what_others_find().await?;
         let topology = self.topology()?;
         // A cluster that has served nobody lacks nothing.
         let complete_ms = topology.opening.then(|| self.core.env.unix_ms());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::access::expect_archive;
+use super::access::{expect_archive, find_archive};
 use super::power::{has_lost_power, learn_power_failures, power_failures};
 use super::status::{ArchiveStatus, Heard, is_permanent};
 use super::watermark::{raise_watermark, watermark};
@@ -79,6 +79,7 @@ pub(crate) async fn answer_archive(
             core,
             core.archive_status.demand(),
         ))),
+        Kind::FindArchive(find) => find_archive(core, &find.url).await.map(Kind::FoundArchive),
         Kind::AskWatermark(ask) => {
             let unix_ms = if ask.raises {
                 raise_watermark(core, ask.created_ms).await?

@@ -88,6 +88,7 @@ pub(super) async fn answer_control(
         Kind::PollArchive(_)
         | Kind::FetchChanges(_)
         | Kind::ArchiveNews(_)
+        | Kind::FindArchive(_)
         | Kind::AskWatermark(_)
         | Kind::PowerFailures(_)
         | Kind::HurryArchive(_) => {

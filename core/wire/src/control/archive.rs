@@ -111,6 +111,18 @@ messages! {
         demand: u64,
     }
 
+    /// Asks a member whether it finds an archive at a URL. Answered by a `FoundArchive`.
+    pub struct FindArchive {
+        /// The sender's setting `archive`.
+        url: String,
+    }
+
+    /// The archive that a member finds at a URL, or expects there.
+    pub struct FoundArchive {
+        /// When it was created, in Unix milliseconds. `None` if there is none, or if the member has another URL.
+        created_ms: Option<u64>,
+    }
+
     /// Asks a member for its `Watermark`.
     pub struct AskWatermark {
         /// The time at which the archive was created. A member has a watermark for each archive.

@@ -659,6 +659,18 @@ fn archive() -> Samples {
         ),
         ("archive_ticket", Kind::ArchiveTicket(ticket)),
         (
+            "find_archive",
+            Kind::FindArchive(control::FindArchive {
+                url: "s3://bucket/app".to_owned(),
+            }),
+        ),
+        (
+            "found_archive",
+            Kind::FoundArchive(control::FoundArchive {
+                created_ms: Some(6),
+            }),
+        ),
+        (
             "ask_watermark",
             Kind::AskWatermark(control::AskWatermark {
                 created_ms: 6,

@@ -88,6 +88,23 @@ fn a_store_that_restarts_without_its_archive_confirms_no_write_until_that_is_bac
 }
 
 #[test]
+fn a_new_cluster_loads_the_archive_although_one_founder_finds_none() {
+    for misplaced in 0..3 {
+        with_three(async |app| {
+            let elsewhere = MemoryObjects::new(&app.env, 1);
+            app.stop(&app.running()).await;
+            let founders = [app.create(), app.create(), app.create()];
+            app.set_bucket(founders[misplaced], &elsewhere);
+            for founder in founders {
+                app.start(founder).await;
+            }
+            app.await_generation(2).await;
+            require_no_archive(app, &elsewhere).await;
+        });
+    }
+}
+
+#[test]
 fn a_running_cluster_creates_a_deleted_archive_again() {
     with_three(async |app| {
         app.env.sleep(SECOND * 30).await;
