@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::envelope::{HEAD, Secrets};
 use crate::history::{HISTORY, copy_name};
+use crate::place::Place;
 use crate::probe::{Conditions, probe};
 use crate::requests::{ATTEMPTS, RETRY, Requests, Traffic, is_passing, keeps_refusing};
 use crate::scrub::Unreadable;
@@ -21,6 +22,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_base::settings::Secret;
 use ringkeep_base::sync::Mutex;
+use ringkeep_ring::ArchiveEdition;
 use ringkeep_ring::shard::ShardId;
 
 /// A change gives up after it has lost this many races. Each of them was won by another writer.
@@ -47,8 +49,7 @@ pub struct Archive {
     pub(crate) memory_bytes: u64,
     secrets: Arc<Secrets>,
     known: Mutex<Option<StoredHead>>,
-    /// When the archive was created that the cluster has at this URL.
-    expected_ms: Mutex<Option<u64>>,
+    place: Mutex<Place>,
     rewinds: AtomicU64,
     /// The next `Ledger::scrubbed_ms`.
     pub(crate) scrubbed_ms: AtomicU64,
@@ -71,7 +72,7 @@ impl Archive {
             memory_bytes,
             secrets: Arc::new(Secrets::new(secret)),
             known: Mutex::new(None),
-            expected_ms: Mutex::new(None),
+            place: Mutex::default(),
             rewinds: AtomicU64::new(0),
             scrubbed_ms: AtomicU64::new(0),
             unreadable: Mutex::default(),
@@ -86,7 +87,7 @@ impl Archive {
             memory_bytes: self.memory_bytes,
             secrets: Arc::clone(&self.secrets),
             known: Mutex::new(None),
-            expected_ms: Mutex::new(None),
+            place: Mutex::default(),
             rewinds: AtomicU64::new(0),
             scrubbed_ms: AtomicU64::new(0),
             unreadable: Mutex::default(),
@@ -97,56 +98,54 @@ impl Archive {
     /// Reads the head. `None` only if the server says that there is none, and no segment or copy exists either.
     ///
     /// # Errors
-    /// `Unauthorized` for a wrong secret, `Corruption`, `VersionMismatch`, and errors of `Objects`. `Io` if an archive is
-    /// expected, and this process has never found one.
+    /// `Unauthorized` for a wrong secret, `Corruption`, `VersionMismatch`, and errors of `Objects`. `Io` if the URL leads
+    /// to nothing or an old copy in place of the expected archive.
     pub fn read_head(&self) -> BoxFuture<'_, Result<Option<Arc<Head>>>> {
         Box::pin(async move {
-            if let Some(stored) = self.fetch().await? {
-                return Ok(Some(stored.head));
-            }
-            if self.requests.list(HISTORY).await?.is_empty()
-                && self.requests.list(SEGMENTS).await?.is_empty()
-            {
-                // A process that has found it before looks in the right place, so it was deleted.
-                if self.known_head().is_none() && self.expected_ms.lock().is_some() {
-                    return Err(misplaced("finds nothing"));
-                }
-                return Ok(None);
-            }
-            // Another process may have created the archive since the first read.
-            Ok(Some(self.fetch_existing().await?.head))
+            // The cluster may write a newer head during the read.
+            let place = *self.place.lock();
+            let head = self.find_head().await?;
+            place.check(head.as_deref().map(Head::edition))?;
+            Ok(head)
         })
     }
 
-    /// Notes that the cluster has an archive at this URL, with its `Head::created_ms`. The same URL can lead this process
-    /// to another place, if it lacks a mount or has another endpoint. It must not create a second archive there.
-    pub fn expect(&self, created_ms: u64) {
-        *self.expected_ms.lock() = Some(created_ms);
+    async fn find_head(&self) -> Result<Option<Arc<Head>>> {
+        if let Some(stored) = self.fetch().await? {
+            return Ok(Some(stored.head));
+        }
+        if self.requests.list(HISTORY).await?.is_empty()
+            && self.requests.list(SEGMENTS).await?.is_empty()
+        {
+            return Ok(None);
+        }
+        // Another process may have created the archive since the first read.
+        Ok(Some(self.fetch_existing().await?.head))
     }
 
-    /// The `Head::created_ms` of the archive that this process has found, or else expects.
+    /// Notes which archive the cluster has at this URL.
+    pub fn expect(&self, edition: ArchiveEdition) {
+        self.place.lock().expected = Some(edition);
+    }
+
+    /// The archive that this process has found, or else expects.
     #[must_use]
-    pub fn created_ms(&self) -> Option<u64> {
-        let found_ms = self.known_head().map(|head| head.created_ms);
-        found_ms.or(*self.expected_ms.lock())
+    pub fn edition(&self) -> Option<ArchiveEdition> {
+        self.place.lock().edition()
     }
 
-    /// Checks that the URL leads to the expected archive. Once it has, this sends no request.
+    /// Checks that the URL leads to the expected archive. Once uploads have arrived there, this sends no request.
     ///
     /// # Errors
     /// `Io` if it does not, and the errors of `read_head`.
     pub fn check_place(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let is_expected = |head: Option<Arc<Head>>| {
-                let found_ms = head.map(|head| head.created_ms);
-                self.expected_ms
-                    .lock()
-                    .is_none_or(|expected_ms| found_ms == Some(expected_ms))
-            };
-            if is_expected(self.known_head()) || is_expected(self.read_head().await?) {
+            let place = *self.place.lock();
+            if place.is_settled() {
                 return Ok(());
             }
-            Err(misplaced("does not find that one"))
+            let head = self.read_head().await?;
+            place.check_identity(head.as_deref().map(Head::edition))
         })
     }
 
@@ -455,14 +454,7 @@ impl Archive {
         {
             self.rewinds.fetch_add(1, Ordering::Relaxed);
         }
+        self.place.lock().note(&stored.head);
         *known = Some(stored);
     }
-}
-
-fn misplaced(finding: &str) -> Error {
-    let text = format!(
-        "the cluster has an archive at this URL, but this node {finding} there: mount its volume, or correct the \
-        endpoint. If it was deleted, use another prefix"
-    );
-    Error::new(ErrorKind::Io, text)
 }

@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::envelope::HEAD;
 use crate::probe::scratch_name;
+use crate::segment::SEGMENTS;
 use crate::{Condition, Object, ObjectVersion, Objects, Put};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -170,10 +171,11 @@ impl Objects for Directory {
 }
 
 impl Files {
-    /// Notes whether the directory is an archive now. Fails if it was one, and no longer is.
+    /// Notes whether the directory is an archive now. Fails if it was one, and no longer is. The lock proves nothing,
+    /// because any probe leaves one, also in a bare mount point.
     fn check_present(&self) -> io::Result<()> {
         let was_present = self.was_present.load(Ordering::Acquire);
-        if self.root.join(LOCK).try_exists()? || self.root.join(HEAD).try_exists()? {
+        if self.root.join(HEAD).try_exists()? || self.root.join(SEGMENTS).try_exists()? {
             self.was_present.store(true, Ordering::Release);
         } else if was_present {
             return Err(io::Error::other(

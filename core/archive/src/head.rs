@@ -10,8 +10,8 @@ use crate::seal::DataKey;
 use crate::segment::Segment;
 use ringkeep_base::ids::{ClusterId, PartitionId, Time};
 use ringkeep_life::{Loader, Reach, Roster};
-use ringkeep_ring::BucketSettings;
 use ringkeep_ring::shard::{Position, ShardId};
+use ringkeep_ring::{ArchiveEdition, BucketSettings};
 
 /// A recovery, or the start of a new cluster, that is not finished.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -139,6 +139,13 @@ impl Head {
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.strong_ms.is_some() && self.eventual_ms.is_some()
+    }
+
+    pub(crate) fn edition(&self) -> ArchiveEdition {
+        ArchiveEdition {
+            created_ms: self.created_ms,
+            strong_ms: self.strong_ms,
+        }
     }
 
     /// The times up to which the runs have all writes.

@@ -23,6 +23,7 @@ mod ledger;
 mod memory;
 mod objects;
 mod open;
+mod place;
 mod probe;
 mod reader;
 mod requests;

@@ -13,6 +13,24 @@ use ringkeep_base::{ClusterId, Epoch, PartitionId, Result};
 /// archive, and its clients would take a new bucket for the lost one.
 const BUCKETS_SKIPPED: u32 = 1_024;
 
+/// Tells the archives at one URL apart, and an archive from an old copy of it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ArchiveEdition {
+    /// When it was created, in Unix milliseconds.
+    pub created_ms: u64,
+    /// It has all writes to strong buckets before this time. `None` if that is unknown, or while it is incomplete.
+    pub strong_ms: Option<u64>,
+}
+
+impl ArchiveEdition {
+    /// Whether the other one is the same archive with later writes.
+    #[must_use]
+    pub fn is_behind(self, other: Self) -> bool {
+        let times = self.strong_ms.zip(other.strong_ms);
+        self.created_ms == other.created_ms && times.is_some_and(|(own, other)| own < other)
+    }
+}
+
 /// The part of a topology that outlives its cluster.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Inheritance {

@@ -72,6 +72,9 @@ async fn a_directory_that_has_disappeared_is_neither_absent_nor_created_again() 
     assert_eq!(read.unwrap_err().kind(), ErrorKind::Io);
     assert_eq!(changed.unwrap_err().kind(), ErrorKind::Io);
     assert!(!directory.path().exists());
+
+    open(directory.path()).try_write().await.unwrap();
+    assert_eq!(archive.read_head().await.unwrap_err().kind(), ErrorKind::Io);
 }
 
 #[tokio::test]

@@ -11,35 +11,36 @@ use crate::NodeCore;
 use crate::life::marks;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{NodeNumber, Result};
+use ringkeep_ring::ArchiveEdition;
 use ringkeep_wire::control::{FindArchive, FoundArchive, Kind};
 
 const READ_INTERVAL: Duration = Duration::from_secs(20);
 /// The members together write once in this time, because writes cost money.
 const WRITE_INTERVAL: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// A member creates the archive after this time, even if some voters have not said whether they find one.
+/// A member creates or loads the archive after this time, even if some voters have not said whether they find one.
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 const FIND_PAUSE: Duration = Duration::from_millis(20);
 
 /// Notes that the cluster has an archive at this node's URL, also for the next process.
-pub(super) fn expect_archive(core: &NodeCore, created_ms: u64) {
+pub(super) fn expect_archive(core: &NodeCore, edition: ArchiveEdition) {
     if let (Some(archive), Some(url)) = (core.archive_status.archive(), &core.settings.archive) {
-        archive.expect(created_ms);
-        marks::set_archive(core.engine.as_ref(), url, created_ms);
+        archive.expect(edition);
+        marks::set_archive(core.engine.as_ref(), url, edition.created_ms);
     }
 }
 
-/// Looks for the archive that another member is about to create.
+/// Looks for the archive that another member is about to create or load.
 pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArchive> {
     let status = &core.archive_status;
     let Some(archive) = status.archive().filter(|_| status.has_url(url)) else {
-        return Ok(FoundArchive { created_ms: None });
+        return Ok(FoundArchive { edition: None });
     };
-    if archive.created_ms().is_none() {
+    if archive.edition().is_none() {
         archive.read_head().await?;
     }
     Ok(FoundArchive {
-        created_ms: archive.created_ms(),
+        edition: archive.edition(),
     })
 }
 
@@ -51,22 +52,26 @@ impl HeadWriter {
         others.retain(|node| Some(*node) != core.topology.number());
         let deadline = core.env.deadline(FIND_TIMEOUT);
         let ask = |node: &NodeNumber| deadline.limit(self.ask_for_archive(*node, deadline));
-        for found in join_all(others.iter().map(ask)).await {
-            if let Ok(Some(created_ms)) = found {
-                expect_archive(core, created_ms);
-            }
+        let replies = join_all(others.iter().map(ask)).await;
+        let editions = replies.into_iter().flatten().flatten();
+        if let Some(latest) = editions.max_by_key(|edition| edition.strong_ms) {
+            expect_archive(core, latest);
         }
         Ok(())
     }
 
     /// Asks until a member answers or is down. A founder may not know yet that it is one.
-    async fn ask_for_archive(&self, node: NodeNumber, deadline: Deadline) -> Option<u64> {
+    async fn ask_for_archive(
+        &self,
+        node: NodeNumber,
+        deadline: Deadline,
+    ) -> Option<ArchiveEdition> {
         let core = &self.core;
         let url = core.settings.archive.clone()?;
         while !core.peers.is_down(node) {
             let request = Kind::FindArchive(FindArchive { url: url.clone() });
             if let Ok(Kind::FoundArchive(found)) = ask_member(core, node, request, deadline).await {
-                return found.created_ms;
+                return found.edition;
             }
             core.env.sleep(FIND_PAUSE).await;
         }

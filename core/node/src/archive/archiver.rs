@@ -254,7 +254,7 @@ impl Archiver {
                 is_cut_off: cannot_read || cannot_write,
                 would_recover,
                 url: self.core.settings.archive.clone().unwrap_or_default(),
-                created_ms: self.writer.archive.created_ms(),
+                edition: self.writer.archive.edition(),
                 has_caches: self.core.settings.archive_caches,
             }
         })

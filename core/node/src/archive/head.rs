@@ -96,7 +96,9 @@ impl HeadWriter {
             Some(head) => head,
             None => self.create().await?,
         };
-        expect_archive(&self.core, head.created_ms);
+        if let Some(edition) = self.archive.edition() {
+            expect_archive(&self.core, edition);
+        }
         Ok(head)
     }
 

@@ -105,10 +105,10 @@ pub(super) fn hear_archiver(core: &NodeCore, news: ArchiveNews, from: NodeNumber
         let archived_ms = news.eventual_ms.unwrap_or(0);
         serving.eventual.collector.set_archived_ms(archived_ms);
     }
-    if let Some(created_ms) = news.created_ms
+    if let Some(edition) = news.edition
         && core.archive_status.has_url(&news.url)
     {
-        expect_archive(core, created_ms);
+        expect_archive(core, edition);
     }
     core.archive_status.hear(news, from, serving.number);
 }

@@ -147,6 +147,8 @@ impl HeadWriter {
         if seen.roster.cluster == cluster {
             return Ok(());
         }
+        self.expect_what_others_find().await?;
+        self.archive.check_place().await?;
         check_inheritable(core, &seen)?;
         let spool = self.keep_downloads().await;
         if check == Check::Segments {

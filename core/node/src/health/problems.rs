@@ -353,7 +353,7 @@ impl ProblemMonitor {
         let id = &topology.members.get(&number)?.id;
         let address = self.peers.address(number)?;
         Some(format!(
-            "{id} (n{number}) runs, but cannot be reached at {address}: open that port, or correct its advertise"
+            "{id} (n{number}) runs, but cannot be reached at {address}: open that port, or correct its advertise or the MTU"
         ))
     }
 

@@ -9,6 +9,7 @@ use crate::layout::extensible::{extensible, messages};
 use crate::message::KEY_BYTES_MAX;
 use ringkeep_base::Error;
 use ringkeep_base::ids::Epoch;
+use ringkeep_ring::ArchiveEdition;
 use ringkeep_ring::shard::{Position, ShardId};
 
 /// The most shards in a message. A frame has no room for more.
@@ -29,6 +30,7 @@ pub enum ArchiveMarks {
     Lost(BTreeMap<ShardId, Position>),
 }
 
+extensible! { ArchiveEdition { created_ms, strong_ms } }
 extensible! {
     enum ArchiveMarks {
         0 => Strong(positions: (SHARDS_MAX, (), ())),
@@ -94,8 +96,8 @@ messages! {
         would_recover: bool,
         /// The archiver's setting `archive`.
         url: String,
-        /// When the archive at that URL was created, in Unix milliseconds. `None` if the archiver knows of none.
-        created_ms: Option<u64>,
+        /// The archive at that URL. `None` if the archiver knows of none.
+        edition: Option<ArchiveEdition>,
         /// The archiver's setting `archive_caches`.
         has_caches: bool,
     }
@@ -119,8 +121,8 @@ messages! {
 
     /// The archive that a member finds at a URL, or expects there.
     pub struct FoundArchive {
-        /// When it was created, in Unix milliseconds. `None` if there is none, or if the member has another URL.
-        created_ms: Option<u64>,
+        /// `None` if there is none, or if the member has another URL.
+        edition: Option<ArchiveEdition>,
     }
 
     /// Asks a member for its `Watermark`.

@@ -622,6 +622,10 @@ fn archive() -> Samples {
         }],
         more: true,
     };
+    let edition = Some(ringkeep_ring::ArchiveEdition {
+        created_ms: 6,
+        strong_ms: Some(7),
+    });
     let news = control::ArchiveNews {
         nonce: 5,
         strong_ms: Some(1_700_000_000_000),
@@ -633,7 +637,7 @@ fn archive() -> Samples {
         is_cut_off: true,
         would_recover: true,
         url: "s3://bucket/app".to_owned(),
-        created_ms: Some(6),
+        edition,
         has_caches: true,
     };
     let ticket = control::ArchiveTicket {
@@ -666,9 +670,7 @@ fn archive() -> Samples {
         ),
         (
             "found_archive",
-            Kind::FoundArchive(control::FoundArchive {
-                created_ms: Some(6),
-            }),
+            Kind::FoundArchive(control::FoundArchive { edition }),
         ),
         (
             "ask_watermark",

@@ -9,7 +9,7 @@ use ringkeep_simulation::deployment::{Deployment, GRACE};
 use crate::archive::{SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, with_three};
 use crate::archive_faults::require_note;
 
-const MISPLACED: &str = "mount its volume";
+const MISPLACED: &str = "the same volume";
 
 /// Starts a replica that finds this bucket at the URL of the archive.
 async fn add_misplaced(app: &Deployment, bucket: &Arc<MemoryObjects>) -> u32 {
@@ -18,6 +18,23 @@ async fn add_misplaced(app: &Deployment, bucket: &Arc<MemoryObjects>) -> u32 {
     app.start(replica).await;
     app.ready(replica).await;
     replica
+}
+
+fn copy_of_archive(app: &Deployment) -> Arc<MemoryObjects> {
+    let copy = MemoryObjects::new(&app.env, 1);
+    for (name, bytes) in app.objects.contents() {
+        copy.overwrite(&name, bytes);
+    }
+    copy
+}
+
+/// Starts three founders, of which one finds this bucket at the URL of the archive.
+async fn found_with_one_misplaced(app: &Deployment, at: usize, bucket: &MemoryObjects) {
+    let founders = [app.create(), app.create(), app.create()];
+    app.set_bucket(founders[at], bucket);
+    for founder in founders {
+        app.start(founder).await;
+    }
 }
 
 async fn require_no_archive(app: &Deployment, bucket: &MemoryObjects) {
@@ -93,13 +110,40 @@ fn a_new_cluster_loads_the_archive_although_one_founder_finds_none() {
         with_three(async |app| {
             let elsewhere = MemoryObjects::new(&app.env, 1);
             app.stop(&app.running()).await;
-            let founders = [app.create(), app.create(), app.create()];
-            app.set_bucket(founders[misplaced], &elsewhere);
-            for founder in founders {
-                app.start(founder).await;
-            }
+            found_with_one_misplaced(app, misplaced, &elsewhere).await;
             app.await_generation(2).await;
             require_no_archive(app, &elsewhere).await;
+        });
+    }
+}
+
+#[test]
+fn a_member_that_finds_an_old_copy_says_so_and_leaves_the_uploads_to_others() {
+    with_three(async |app| {
+        let copy = copy_of_archive(app);
+        let misplaced = add_misplaced(app, &copy).await;
+        app.env.sleep(SECOND * 40).await;
+        require_note(app, 0, "an old copy").await;
+        for old in 0..3 {
+            app.ready(app.add().await).await;
+            app.stop(&[old]).await;
+        }
+        app.env.sleep(SECOND * 60).await;
+        require_note(app, misplaced, "an old copy").await;
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_new_cluster_loads_the_archive_although_one_founder_finds_an_old_copy() {
+    for misplaced in 0..3 {
+        with_three(async |app| {
+            let copy = copy_of_archive(app);
+            app.env.sleep(SECOND * 12).await;
+            app.stop(&app.running()).await;
+            found_with_one_misplaced(app, misplaced, &copy).await;
+            app.await_generation(2).await;
         });
     }
 }
