@@ -18,7 +18,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(20);
 /// The members together write once in this time, because writes cost money.
 const WRITE_INTERVAL: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// A member creates or loads the archive after this time, even if some voters have not said whether they find one.
+/// How long the voters have to say whether they find an archive.
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 const FIND_PAUSE: Duration = Duration::from_millis(20);
 
@@ -46,32 +46,30 @@ pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArch
 
 impl HeadWriter {
     /// Asks the other voters for their archive. No archiver may have told this member of it yet, as in a new cluster.
-    pub(super) async fn expect_what_others_find(&self) -> Result<()> {
+    /// Returns how many have answered.
+    pub(super) async fn expect_what_others_find(&self) -> Result<usize> {
         let core = &self.core;
         let mut others = self.topology()?.voters.clone();
         others.retain(|node| Some(*node) != core.topology.number());
         let deadline = core.env.deadline(FIND_TIMEOUT);
         let ask = |node: &NodeNumber| deadline.limit(self.ask_for_archive(*node, deadline));
         let replies = join_all(others.iter().map(ask)).await;
-        let editions = replies.into_iter().flatten().flatten();
+        let answers = Vec::from_iter(replies.into_iter().flatten().flatten());
+        let editions = answers.iter().filter_map(|found| found.edition);
         if let Some(latest) = editions.max_by_key(|edition| edition.strong_ms) {
             expect_archive(core, latest);
         }
-        Ok(())
+        Ok(answers.len())
     }
 
     /// Asks until a member answers or is down. A founder may not know yet that it is one.
-    async fn ask_for_archive(
-        &self,
-        node: NodeNumber,
-        deadline: Deadline,
-    ) -> Option<ArchiveEdition> {
+    async fn ask_for_archive(&self, node: NodeNumber, deadline: Deadline) -> Option<FoundArchive> {
         let core = &self.core;
         let url = core.settings.archive.clone()?;
         while !core.peers.is_down(node) {
             let request = Kind::FindArchive(FindArchive { url: url.clone() });
             if let Ok(Kind::FoundArchive(found)) = ask_member(core, node, request, deadline).await {
-                return found.edition;
+                return Some(found);
             }
             core.env.sleep(FIND_PAUSE).await;
         }

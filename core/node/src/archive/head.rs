@@ -11,7 +11,7 @@ use ringkeep_archive::{Archive, Head, Mark, Writer};
 use ringkeep_base::{BucketId, Error, ErrorKind, Result};
 use ringkeep_life::{Life, Member, Phase, Renewal, Roster};
 use ringkeep_peers::current;
-use ringkeep_ring::{Kind, Topology};
+use ringkeep_ring::{Kind, Topology, majority};
 use ringkeep_wire::control::{Peer, decode_topology, encode_topology};
 
 /// Pause after a renewal that has changed nothing.
@@ -103,8 +103,12 @@ impl HeadWriter {
     }
 
     async fn create(&self) -> Result<Arc<Head>> {
-        self.expect_what_others_find().await?;
+        let answers = self.expect_what_others_find().await?;
         let topology = self.topology()?;
+        if topology.opening && answers + 1 < majority(topology.voters.len()) {
+            let text = "this node finds no archive, but most founders have not confirmed that: check their access to it";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         // A cluster that has served nobody lacks nothing.
         let complete_ms = topology.opening.then(|| self.core.env.unix_ms());
         if topology.opening && topology.generation > 1 {

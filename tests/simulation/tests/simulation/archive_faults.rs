@@ -11,7 +11,7 @@ use ringkeep_simulation::journal::{Load, Reach};
 
 use crate::archive::{SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, with_three};
 
-fn set_down(app: &Deployment, is_down: bool) {
+pub(crate) fn set_down(app: &Deployment, is_down: bool) {
     app.objects.set_faults(ObjectFaults {
         is_down,
         ..ObjectFaults::default()

@@ -7,7 +7,7 @@ use ringkeep_archive::MemoryObjects;
 use ringkeep_simulation::deployment::{Deployment, GRACE};
 
 use crate::archive::{SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, with_three};
-use crate::archive_faults::require_note;
+use crate::archive_faults::{require_note, set_down};
 
 const MISPLACED: &str = "the same volume";
 
@@ -115,6 +115,20 @@ fn a_new_cluster_loads_the_archive_although_one_founder_finds_none() {
             require_no_archive(app, &elsewhere).await;
         });
     }
+}
+
+#[test]
+fn a_founder_that_finds_no_archive_waits_for_those_that_cannot_read_it() {
+    with_three(async |app| {
+        let elsewhere = MemoryObjects::new(&app.env, 1);
+        app.stop(&app.running()).await;
+        set_down(app, true);
+        found_with_one_misplaced(app, 0, &elsewhere).await;
+        app.env.sleep(SECOND * 60).await;
+        require_no_archive(app, &elsewhere).await;
+        set_down(app, false);
+        app.await_generation(2).await;
+    });
 }
 
 #[test]
