@@ -57,7 +57,7 @@ pub(super) async fn answer_control(
     // A former member gets answers to these, because they tell it that it is no longer a member.
     if !matches!(
         kind,
-        Kind::Join(_) | Kind::FetchTopology(_) | Kind::Status(_)
+        Kind::Join(_) | Kind::FetchTopology(_) | Kind::Status(_) | Kind::Gossip(_)
     ) {
         core.handshakes.check_former(hello)?;
     }

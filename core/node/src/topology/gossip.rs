@@ -410,10 +410,10 @@ impl Gossip {
             }
         })?;
         self.handshakes.note_twin(hello);
-        // A joining node has connected without a number, so no handshake tells it of its removal.
+        // A node that joins or starts has connected without a number, so no handshake tells it of its removal.
         if let Some(topology) = self.topology.current()
             && hello.number.is_none()
-            && topology.membership().is_former(syn.own.number)
+            && topology.membership().is_gone(syn.own.number)
         {
             let text = format!("n{} has left the cluster or was removed", syn.own.number);
             if topology.epoch.era < syn.own.epoch.era {

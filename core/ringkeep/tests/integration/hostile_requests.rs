@@ -4,6 +4,7 @@ use crate::TIMEOUT;
 use crate::hostile_gossip::{CENTURY_MS, Liar, counted, route_of, three};
 use bytes::Bytes;
 use ringkeep::ErrorKind;
+use ringkeep_base::error::Detail;
 use ringkeep_base::ids::{Actor, CopyNumber, Dot, Epoch, NodeNumber, Time};
 use ringkeep_causality::{Clock, Payload};
 use ringkeep_ring::{BucketSettings, Replicas, RequestedLevel, Topology};
@@ -436,11 +437,10 @@ async fn a_removed_member_without_a_number_has_no_rights_of_members() {
     let Kind::Error(failure) = removed.tell(removed.gossip(|_| {})).await else {
         panic!("not refused")
     };
-    assert_eq!(
-        failure.kind(),
-        ErrorKind::Unauthorized,
-        "{}",
-        failure.message()
+    // This stops a node that has connected during its start.
+    assert!(
+        matches!(failure.detail(), Detail::FormerMember),
+        "{failure}"
     );
     assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "v");
     cluster.close().await.unwrap();
