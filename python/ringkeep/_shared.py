@@ -12,8 +12,8 @@ from .errors import Forked, InvalidArgument, NoSuchBucket
 
 #: By process id, because a child can use neither a node in the memory of its parent nor a lock that was held at the fork.
 _processes: dict[int, tuple[threading.Lock, dict[str, Store]]] = {}
-#: The stores that a forked child with the same variables inherits. They notice if their directory has moved.
-_latest: dict[tuple[str, frozenset[tuple[str, str]]], Store] = {}
+#: The stores that a forked child inherits, with the variables of their open. They notice if their directory has moved.
+_latest: dict[str, tuple[Store, set[tuple[str, str]]]] = {}
 #: With the process id, so that a new worker creates a bucket again that was dropped.
 _known_buckets: set[tuple[int, Store, str]] = set()
 
@@ -23,16 +23,17 @@ def shared_store(location: str) -> Store:
     lock, stores = _processes.setdefault(os.getpid(), (threading.Lock(), {}))
     with lock:
         if location not in stores:
-            variables = frozenset(item for item in os.environ.items() if item[0].startswith("RINGKEEP_"))
-            origin = (location, variables)
-            if not _is_usable(_latest.get(origin)):
-                _latest[origin] = connect(location) if "://" in location else _open(location)
-            stores[location] = _latest[origin]
+            variables = {item for item in os.environ.items() if item[0].startswith("RINGKEEP_")}
+            if location not in _latest or not _is_usable(*_latest[location], variables):
+                store = connect(location) if "://" in location else _open(location)
+                _latest[location] = (store, variables)
+            stores[location] = _latest[location][0]
         return stores[location]
 
 
-def _is_usable(inherited: Store | None) -> bool:
-    if inherited is None:
+def _is_usable(inherited: Store, opened_with: set[tuple[str, str]], variables: set[tuple[str, str]]) -> bool:
+    # A parent may delete its secret before it forks, so only new and changed variables count.
+    if not variables <= opened_with:
         return False
     try:
         inherited.bucket("default")

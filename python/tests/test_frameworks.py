@@ -161,10 +161,12 @@ def test_django_in_a_forked_child_follows_its_variables_and_creates_a_dropped_bu
             return os.wait()[1] == 0
 
         os.chdir(sys.argv[1])
+        os.environ["RINGKEEP_PATH"] = "parent"
         RingkeepCache("data", {}).set("k", 1)
+        del os.environ["RINGKEEP_PATH"]
         assert not child_adds()
         assert child_adds(RINGKEEP_PATH=os.path.abspath("other"))
-        with ringkeep.from_env("data") as db:
+        with ringkeep.from_env("parent") as db:
             db.cluster.drop_bucket("cache")
         assert child_adds()
     """
