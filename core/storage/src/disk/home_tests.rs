@@ -1,8 +1,8 @@
 //! Tests with a data directory that is deleted, moved or replaced while its engine runs.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use tempfile::TempDir;
 
@@ -24,17 +24,17 @@ fn an_engine_whose_directory_is_deleted_refuses_writes() {
 }
 
 /// The names and contents of all files below a directory.
-fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn contents(directory: &Path) -> io::Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut found = BTreeMap::new();
-    for entry in fs::read_dir(directory).unwrap() {
-        let path = entry.unwrap().path();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
         if path.is_dir() {
-            found.extend(contents(&path));
+            found.extend(contents(&path)?);
         } else {
-            found.insert(path.clone(), fs::read(path).unwrap());
+            found.insert(path.clone(), fs::read(path)?);
         }
     }
-    found
+    Ok(found)
 }
 
 #[test]
@@ -50,14 +50,14 @@ fn a_moved_engine_loses_no_write_and_leaves_the_store_in_its_place_alone() {
     other_engine.close().unwrap();
     fs::rename(&path, &moved).unwrap();
     fs::rename(&other, &path).unwrap();
-    let before = contents(&path);
+    let before = contents(&path).unwrap();
 
     assert!(engine.shared.flush().is_err());
     assert!(put(&engine, 3).is_err());
     assert!(engine.close().is_err());
     drop(engine);
 
-    assert!(contents(&path) == before);
+    assert!(contents(&path).unwrap() == before);
     let engine = open(&moved).unwrap();
     for number in [1, 2] {
         assert!(engine.get(&key(number)).unwrap().is_some());
@@ -73,7 +73,7 @@ fn the_tables_of_a_directory_that_was_away_for_a_moment_do_not_count_as_lost() {
     put(&engine, 1).unwrap();
     engine.shared.flush().unwrap();
     engine.shared.tables.release_files();
-    let before = contents(&other);
+    let before = contents(&other).unwrap();
 
     fs::rename(&path, &moved).unwrap();
     fs::rename(&other, &path).unwrap();
@@ -86,7 +86,7 @@ fn the_tables_of_a_directory_that_was_away_for_a_moment_do_not_count_as_lost() {
     assert!(!engine.shared.damage.is_found());
     assert!(engine.close().is_err());
     drop(engine);
-    assert!(contents(&other) == before);
+    assert!(contents(&other).unwrap() == before);
     assert!(open(&path).unwrap().get(&key(1)).unwrap().is_some());
 }
 
