@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::envelope::{HEAD, Secrets};
 use crate::history::{HISTORY, copy_name};
-use crate::place::Place;
+use crate::place::PlaceEvidence;
 use crate::probe::{Conditions, probe};
 use crate::requests::{ATTEMPTS, RETRY, Requests, Traffic, is_passing, keeps_refusing};
 use crate::scrub::Unreadable;
@@ -49,7 +49,7 @@ pub struct Archive {
     pub(crate) memory_bytes: u64,
     secrets: Arc<Secrets>,
     known: Mutex<Option<StoredHead>>,
-    place: Mutex<Place>,
+    place: Mutex<PlaceEvidence>,
     rewinds: AtomicU64,
     /// The next `Ledger::scrubbed_ms`.
     pub(crate) scrubbed_ms: AtomicU64,

@@ -5,9 +5,9 @@ use crate::Head;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_ring::ArchiveEdition;
 
-/// What a process knows about the place to which its URL leads.
+/// The knowledge of a process about the place to which its URL leads.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Place {
+pub(crate) struct PlaceEvidence {
     /// The archive that the cluster has at this URL.
     pub(crate) expected: Option<ArchiveEdition>,
     /// The last head that was found there.
@@ -16,7 +16,7 @@ pub(crate) struct Place {
     is_confirmed: bool,
 }
 
-impl Place {
+impl PlaceEvidence {
     pub(crate) fn note(&mut self, head: &Head) {
         let has_risen = self
             .found
