@@ -59,7 +59,7 @@ pub enum Answer {
 /// Status of the cluster as one member sees it.
 #[derive(Debug)]
 pub struct Status {
-    /// Whether it calls the cluster `healthy`.
+    /// Whether it calls the cluster `healthy`. Only the member in Rust reports that.
     pub is_healthy: bool,
     /// Number of copies that are being compared or moved, plus pending hints.
     pub unsettled: u64,

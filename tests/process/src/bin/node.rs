@@ -27,14 +27,10 @@ async fn status(node: &Node) -> Result<String, Failure> {
         .map(|(name, value)| (name, json!(value)))
         .collect();
     let member = |member: ringkeep_store::MemberInfo| json!({ "id": member.id, "state": member.state, "hints_pending": member.hints_pending });
-    let members: Vec<_> = node
-        .status()
-        .await?
-        .members
-        .into_iter()
-        .map(member)
-        .collect();
-    Ok(json!({ "status": { "members": members }, "metrics": metrics }).to_string())
+    let status = node.status().await?;
+    let members: Vec<_> = status.members.into_iter().map(member).collect();
+    let status = json!({ "health": status.health, "members": members });
+    Ok(json!({ "status": status, "metrics": metrics }).to_string())
 }
 
 /// Carries out a request on the default bucket, which is strong. Returns the results. `held` is the only lock

@@ -317,7 +317,8 @@ fn no_acknowledged_write_is_lost_while_members_and_links_fail() -> Result<(), Fa
 fn an_idle_ring_is_not_healthy_while_a_link_drops_large_packets() -> Result<(), Failure> {
     let folder = tempfile::tempdir()?;
     let network = Network::new(3)?;
-    let programs = programs(env!("CARGO_BIN_EXE_ringkeep-process-node"), folder.path())?;
+    let mut programs = programs(env!("CARGO_BIN_EXE_ringkeep-process-node"), folder.path())?;
+    programs.retain(|program| program.language == "Rust");
     let mut members = start_ring(&network, &programs, folder.path(), 3)?;
     let is_settled = |status: &Status| status.is_healthy && status.settled(None);
     wait(&mut members, "get healthy", 0, is_settled)?;
