@@ -35,7 +35,10 @@ impl PlaceEvidence {
 
     /// Checks the result of a read. A process that has found an archive before may find none after its deletion.
     pub(crate) fn check(&self, read: Option<ArchiveEdition>) -> Result<()> {
-        let Some(expected) = self.expected.filter(|_| !self.is_confirmed) else {
+        if self.is_confirmed {
+            return Ok(());
+        }
+        let Some(expected) = self.expected else {
             return Ok(());
         };
         match read {

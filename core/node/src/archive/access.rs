@@ -33,7 +33,10 @@ pub(super) fn expect_archive(core: &NodeCore, edition: ArchiveEdition) {
 /// Looks for the archive that another member is about to create or load.
 pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArchive> {
     let status = &core.archive_status;
-    let Some(archive) = status.archive().filter(|_| status.has_url(url)) else {
+    if !status.has_url(url) {
+        return Ok(FoundArchive { edition: None });
+    }
+    let Some(archive) = status.archive() else {
         return Ok(FoundArchive { edition: None });
     };
     if archive.edition().is_none() {
