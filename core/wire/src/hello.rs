@@ -12,9 +12,9 @@ use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, Time};
 use ringkeep_base::settings::CLUSTER_NAME_BYTES_MAX;
 use ringkeep_base::versions::VersionRange;
 
-/// Size of a hello in bytes. Zeros fill the space after its fields. It exceeds an Ethernet frame, so that no connection
+/// Size of a hello in bytes. Zeros fill the space after its fields. It fills a jumbo frame, so that no connection
 /// opens over a link that drops large packets (RFC 2923). IS-IS pads its hellos for the same reason.
-pub const HELLO_BYTES: usize = 2_048;
+pub const HELLO_BYTES: usize = 9_216;
 
 /// Maximum size of the first frame in bytes, including its header.
 pub const FIRST_BYTES_MAX: usize = HEADER_BYTES + HELLO_BYTES;

@@ -93,7 +93,7 @@ impl Network {
         let ip = self.ip(host);
         run(&format!("ip netns add {space}"))?;
         run(&format!(
-            "ip -n {hub} link add port{host} type veth peer name eth0 netns {space}"
+            "ip -n {hub} link add port{host} mtu 9000 type veth peer name eth0 mtu 9000 netns {space}"
         ))?;
         run(&format!("ip -n {hub} link set port{host} master bridge up"))?;
         run(&format!("ip -n {space} addr add {ip}/24 dev eth0"))?;
@@ -181,12 +181,12 @@ impl Network {
         )
     }
 
-    /// Drops the packets above 1,400 bytes in one direction, as a tunnel does that reports no error.
+    /// Drops the packets above 8,500 bytes in one direction, as a tunnel does that reports no error.
     ///
     /// # Errors
     /// `nft` fails.
     pub fn drop_large(&self, from: usize, to: usize) -> Result<(), Failure> {
-        let rule = format!("ip daddr {} ip length > 1400 drop", self.ip(to));
+        let rule = format!("ip daddr {} ip length > 8500 drop", self.ip(to));
         self.rule(from, &rule)
     }
 

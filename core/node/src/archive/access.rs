@@ -9,8 +9,10 @@ use super::head::HeadWriter;
 use super::requests::ask_member;
 use crate::NodeCore;
 use crate::life::marks;
+use ringkeep_archive::Head;
+use ringkeep_base::dates::rfc3339;
 use ringkeep_base::env::Deadline;
-use ringkeep_base::{NodeNumber, Result};
+use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_ring::ArchiveEdition;
 use ringkeep_wire::control::{FindArchive, FoundArchive, Kind};
 
@@ -39,8 +41,12 @@ pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArch
     let Some(archive) = status.archive() else {
         return Ok(FoundArchive { edition: None });
     };
-    if archive.edition().is_none() {
-        archive.read_head().await?;
+    // What this node expects may come from the member that asks, so it counts only if the read finds nothing.
+    if archive.known_head().is_none()
+        && let Err(error) = archive.read_head().await
+        && archive.edition().is_none()
+    {
+        return Err(error);
     }
     Ok(FoundArchive {
         edition: archive.edition(),
@@ -49,8 +55,8 @@ pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArch
 
 impl HeadWriter {
     /// Asks the other voters for their archive. No archiver may have told this member of it yet, as in a new cluster.
-    /// Returns how many have answered.
-    pub(super) async fn expect_what_others_find(&self) -> Result<usize> {
+    /// Returns the answers of those that have given one.
+    pub(super) async fn expect_what_others_find(&self) -> Result<Vec<FoundArchive>> {
         let core = &self.core;
         let mut others = self.topology()?.voters.clone();
         others.retain(|node| Some(*node) != core.topology.number());
@@ -62,7 +68,24 @@ impl HeadWriter {
         if let Some(latest) = editions.max_by_key(|edition| edition.strong_ms) {
             expect_archive(core, latest);
         }
-        Ok(answers.len())
+        Ok(answers)
+    }
+
+    /// Checks that a new cluster may load this head. If its founders find different archives, neither their number nor
+    /// the later writes show which one is meant.
+    pub(super) async fn check_founders_agree(&self, head: &Head) -> Result<()> {
+        let answers = self.expect_what_others_find().await?;
+        let mut editions = answers.iter().filter_map(|found| found.edition);
+        if let Some(other) = editions.find(|other| other.created_ms != head.created_ms) {
+            let text = format!(
+                "the founders find different archives at this URL, created at {} and at {}: give all members the same \
+                volume or endpoint, and start them again",
+                rfc3339(head.created_ms.min(other.created_ms)),
+                rfc3339(head.created_ms.max(other.created_ms))
+            );
+            return Err(Error::new(ErrorKind::Io, text));
+        }
+        self.archive.check_place().await
     }
 
     /// Asks until a member answers or is down. A founder may not know yet that it is one.

@@ -228,6 +228,8 @@ impl Archiver {
         let (activity, load_failure) = self.core.archive_status.own_load();
         let watches_head = self.core.life.look(Life::watches_head);
         let cannot_read = self.core.life.look(Life::is_cut_off);
+        let is_misplaced = self.writer.finds_foreign_head();
+        let edition = self.writer.edition();
         let would_recover = self.core.life.look(Life::would_recover);
         let doubt = self.doubt();
         let silence = self.writer.archive.silence();
@@ -251,10 +253,10 @@ impl Archiver {
                 activity,
                 failure: load_failure.or(failure).or(doubt).or(silence),
                 watches_head,
-                is_cut_off: cannot_read || cannot_write,
+                is_cut_off: cannot_read || cannot_write || is_misplaced,
                 would_recover,
                 url: self.core.settings.archive.clone().unwrap_or_default(),
-                edition: self.writer.archive.edition(),
+                edition,
                 has_caches: self.core.settings.archive_caches,
             }
         })

@@ -11,7 +11,7 @@ use ringkeep_archive::{Archive, Head, Mark, Writer};
 use ringkeep_base::{BucketId, Error, ErrorKind, Result};
 use ringkeep_life::{Life, Member, Phase, Renewal, Roster};
 use ringkeep_peers::current;
-use ringkeep_ring::{Kind, Topology, majority};
+use ringkeep_ring::{ArchiveEdition, Kind, Topology, majority};
 use ringkeep_wire::control::{Peer, decode_topology, encode_topology};
 
 /// Pause after a renewal that has changed nothing.
@@ -96,16 +96,32 @@ impl HeadWriter {
             Some(head) => head,
             None => self.create().await?,
         };
-        if let Some(edition) = self.archive.edition() {
+        if let Some(edition) = self.edition() {
             expect_archive(&self.core, edition);
         }
         Ok(head)
     }
 
+    /// Whether the URL has led to the head of another cluster, which this one is not about to load.
+    pub(super) fn finds_foreign_head(&self) -> bool {
+        let (Ok(topology), Some(head)) = (self.topology(), self.archive.known_head()) else {
+            return false;
+        };
+        !topology.opening && head.roster.cluster != topology.cluster
+    }
+
+    /// The archive that the members should expect at this URL, if this one can tell.
+    pub(super) fn edition(&self) -> Option<ArchiveEdition> {
+        if self.finds_foreign_head() {
+            return None;
+        }
+        self.archive.edition()
+    }
+
     async fn create(&self) -> Result<Arc<Head>> {
         let answers = self.expect_what_others_find().await?;
         let topology = self.topology()?;
-        if topology.opening && answers + 1 < majority(topology.voters.len()) {
+        if topology.opening && answers.len() + 1 < majority(topology.voters.len()) {
             let text = "this node finds no archive, but most founders have not confirmed that: check their access to it";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }

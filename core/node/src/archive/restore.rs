@@ -147,8 +147,7 @@ impl HeadWriter {
         if seen.roster.cluster == cluster {
             return Ok(());
         }
-        self.expect_what_others_find().await?;
-        self.archive.check_place().await?;
+        self.check_founders_agree(&seen).await?;
         check_inheritable(core, &seen)?;
         let spool = self.keep_downloads().await;
         if check == Check::Segments {

@@ -341,10 +341,15 @@ impl Gossip {
         let gossip = Arc::downgrade(self);
         let sent = self.env.uptime();
         let done = Box::new(move |reply: Result<Response>| {
-            if let (Some(gossip), Ok(Response::Control(bytes))) = (gossip.upgrade(), reply)
-                && let Ok(Kind::GossipReply(reply)) = control::decode(&bytes)
-            {
-                gossip.take_reply(Some(node), reply, sent);
+            let (Some(gossip), Ok(Response::Control(bytes))) = (gossip.upgrade(), reply) else {
+                return;
+            };
+            match control::decode(&bytes).and_then(control::accept_reply) {
+                Ok(Kind::GossipReply(reply)) => gossip.take_reply(Some(node), reply, sent),
+                Err(error) if matches!(error.detail(), Detail::FormerMember) => {
+                    gossip.gate.depart(&error);
+                }
+                _ => {}
             }
         });
         self.peers.submit(node, request, deadline, done);

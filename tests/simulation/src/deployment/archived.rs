@@ -147,13 +147,17 @@ impl Deployment {
 
     /// Changes the head, as a member would.
     pub async fn change_head(&self, change: &(dyn Fn(&mut Head) + Sync)) {
+        self.change_head_in(&self.objects, change).await;
+    }
+
+    /// Like `change_head`, for an archive in another bucket.
+    pub async fn change_head_in(
+        &self,
+        bucket: &MemoryObjects,
+        change: &(dyn Fn(&mut Head) + Sync),
+    ) {
         let secret = Secret::new(SECRET);
-        let archive = Archive::new(
-            self.env.clone(),
-            self.objects.handle(),
-            Some(&secret),
-            1 << 20,
-        );
+        let archive = Archive::new(self.env.clone(), bucket.handle(), Some(&secret), 1 << 20);
         archive.read_head().await.expect("the head is readable");
         let infallible = |head: &mut Head| {
             change(head);

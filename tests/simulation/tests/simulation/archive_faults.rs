@@ -26,7 +26,7 @@ fn lasting_objects(app: &Deployment) -> BTreeMap<String, Bytes> {
 }
 
 /// Checks that a replica does not get ready, names the cause, and answers no read.
-async fn expect_unready(app: &Deployment, replica: u32, cause: &str) {
+pub(crate) async fn expect_unready(app: &Deployment, replica: u32, cause: &str) {
     let node = app.node(replica);
     let ready = node.ready(Some(SECOND * 60)).await;
     let names_cause = ready

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use ringkeep::ErrorKind;
-use ringkeep_archive::MemoryObjects;
+use ringkeep_archive::{Head, MemoryObjects};
+use ringkeep_base::ids::ClusterId;
 use ringkeep_simulation::deployment::{Deployment, GRACE};
 
 use crate::archive::{SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, with_three};
-use crate::archive_faults::{require_note, set_down};
+use crate::archive_faults::{expect_unready, require_note, set_down};
 
 const MISPLACED: &str = "the same volume";
 
@@ -35,6 +36,18 @@ async fn found_with_one_misplaced(app: &Deployment, at: usize, bucket: &MemoryOb
     for founder in founders {
         app.start(founder).await;
     }
+}
+
+/// The archive of a cluster that has ended.
+async fn archive_of_other_cluster(app: &Deployment) -> Arc<MemoryObjects> {
+    let other = copy_of_archive(app);
+    let of_other_cluster = |head: &mut Head| {
+        head.roster.cluster = ClusterId([7; 16]);
+        head.origin = head.roster.cluster;
+        head.created_ms += 1;
+    };
+    app.change_head_in(&other, &of_other_cluster).await;
+    other
 }
 
 async fn require_no_archive(app: &Deployment, bucket: &MemoryObjects) {
@@ -157,6 +170,47 @@ fn a_new_cluster_loads_the_archive_although_one_founder_finds_an_old_copy() {
             app.env.sleep(SECOND * 12).await;
             app.stop(&app.running()).await;
             found_with_one_misplaced(app, misplaced, &copy).await;
+            app.await_generation(2).await;
+        });
+    }
+}
+
+#[test]
+fn a_member_that_finds_the_archive_of_another_cluster_says_so_and_leaves_the_uploads_to_others() {
+    with_three(async |app| {
+        let other = archive_of_other_cluster(app).await;
+        let misplaced = add_misplaced(app, &other).await;
+        for old in 0..3 {
+            app.ready(app.add().await).await;
+            app.stop(&[old]).await;
+        }
+        app.env.sleep(SECOND * 60).await;
+        require_note(app, misplaced, "another one").await;
+        app.node(misplaced).wait_archived(None).await.unwrap();
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_new_cluster_loads_nothing_while_its_founders_find_different_archives() {
+    let cases: [&[usize]; 5] = [&[0], &[2], &[0, 1], &[0, 2], &[1, 2]];
+    for misplaced in cases {
+        with_three(async |app| {
+            app.stop(&app.running()).await;
+            let other = archive_of_other_cluster(app).await;
+            let founders = [app.create(), app.create(), app.create()];
+            for at in misplaced {
+                app.set_bucket(founders[*at], &other);
+            }
+            for founder in founders {
+                app.start(founder).await;
+            }
+            for founder in founders {
+                expect_unready(app, founder, "different archives").await;
+            }
+            app.lose(&founders);
+            app.add_many(3).await;
             app.await_generation(2).await;
         });
     }
