@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -32,6 +32,9 @@ use ringkeep_base::settings::{TlsSettings, pem_text};
 
 /// Maximum size of a certificate or key file in bytes, about a hundred times the usual.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// How much of a refused peer's input is discarded. That is more than a hello.
+const LINGER_BYTES_MAX: u64 = 64 << 10;
 
 /// A time after the expiry of any certificate: a thousand years after 1970.
 const FAR_FUTURE: Duration = Duration::from_secs(1_000 * 365 * 86_400);
@@ -189,18 +192,28 @@ impl Tls {
             .map_err(|error| broken(format!("securing {remote}"), error))
     }
 
-    /// Performs the handshake of the accepting side.
+    /// Performs the handshake of the accepting side. The caller must set a deadline.
     pub(super) async fn accept(&self, stream: TcpStream, remote: &str) -> Result<Secured> {
         let config = self
             .configs()
             .accepting
             .ok_or_else(|| Error::invalid(TlsSettings::INCOMPLETE))?;
         let acceptor = TlsAcceptor::from(config);
-        let secured = acceptor.accept(Quiet(stream)).await;
-        secured
-            .map(TlsStream::from)
-            .map_err(|error| broken(format!("securing {remote}"), error))
+        match acceptor.accept(Quiet(stream)).into_fallible().await {
+            Ok(secured) => Ok(secured.into()),
+            Err((error, Quiet(stream))) => {
+                let _best_effort = linger(stream).await;
+                Err(broken(format!("securing {remote}"), error))
+            }
+        }
     }
+}
+
+/// Closes a refused connection so that its peer can read the alert. A close with unread input would reset it.
+async fn linger(mut stream: TcpStream) -> io::Result<u64> {
+    stream.shutdown().await?;
+    let mut unread = stream.take(LINGER_BYTES_MAX);
+    tokio::io::copy(&mut unread, &mut tokio::io::sink()).await
 }
 
 /// Accepts TLS connections for other protocols, such as Redis, with the node's certificates.
