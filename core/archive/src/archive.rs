@@ -105,7 +105,7 @@ impl Archive {
             // The cluster may write a newer head during the read.
             let place = *self.place.lock();
             let head = self.find_head().await?;
-            place.check(head.as_deref().map(Head::edition))?;
+            place.check_usable(head.as_deref().map(Head::edition))?;
             Ok(head)
         })
     }
@@ -117,6 +117,7 @@ impl Archive {
         if self.requests.list(HISTORY).await?.is_empty()
             && self.requests.list(SEGMENTS).await?.is_empty()
         {
+            self.place.lock().note_nothing();
             return Ok(None);
         }
         // Another process may have created the archive since the first read.
@@ -125,27 +126,38 @@ impl Archive {
 
     /// Notes which archive the cluster has at this URL.
     pub fn expect(&self, edition: ArchiveEdition) {
-        self.place.lock().expected = Some(edition);
+        self.place.lock().expect(edition);
     }
 
-    /// The archive that this process has found, or else expects.
+    /// The archive that the cluster has at this URL, if this process knows of one.
     #[must_use]
-    pub fn edition(&self) -> Option<ArchiveEdition> {
-        self.place.lock().edition()
+    pub fn expected(&self) -> Option<ArchiveEdition> {
+        self.place.lock().expected()
     }
 
-    /// Checks that the URL leads to the expected archive. Once uploads have arrived there, this sends no request.
+    /// What the last read or write of the head has found.
+    ///
+    /// # Errors
+    /// `Timeout` if none has ended yet.
+    pub fn found(&self) -> Result<Option<ArchiveEdition>> {
+        self.place.lock().found()
+    }
+
+    /// Whether the cluster's uploads have arrived at this URL, or no archive is expected there.
+    #[must_use]
+    pub fn is_place_trusted(&self) -> bool {
+        self.place.lock().is_trusted()
+    }
+
+    /// Reads the head, and checks that the URL leads to the expected archive.
     ///
     /// # Errors
     /// `Io` if it does not, and the errors of `read_head`.
     pub fn check_place(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let place = *self.place.lock();
-            if place.is_settled() {
-                return Ok(());
-            }
-            let head = self.read_head().await?;
-            place.check_identity(head.as_deref().map(Head::edition))
+            let head = self.find_head().await?;
+            place.check_same(head.as_deref().map(Head::edition))
         })
     }
 
@@ -454,7 +466,7 @@ impl Archive {
         {
             self.rewinds.fetch_add(1, Ordering::Relaxed);
         }
-        self.place.lock().note(&stored.head);
+        self.place.lock().note_head(stored.head.edition());
         *known = Some(stored);
     }
 }

@@ -141,7 +141,9 @@ impl Head {
         self.strong_ms.is_some() && self.eventual_ms.is_some()
     }
 
-    pub(crate) fn edition(&self) -> ArchiveEdition {
+    /// Tells this head from those of other archives, and of old copies.
+    #[must_use]
+    pub fn edition(&self) -> ArchiveEdition {
         ArchiveEdition {
             created_ms: self.created_ms,
             strong_ms: self.strong_ms,

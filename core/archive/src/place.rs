@@ -1,67 +1,104 @@
 //! The same URL can lead two members to different places, if one lacks a mount or has another endpoint. It then finds
-//! nothing, another archive, or an old copy. So each process compares its heads with what the cluster has told it.
+//! nothing, another archive, or an old copy. So each process compares its heads with what other members have found.
 
-use crate::Head;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_ring::ArchiveEdition;
+
+/// What the last read or write of a process has found at its URL.
+#[derive(Clone, Copy, Default, Debug)]
+enum Finding {
+    #[default]
+    Unread,
+    Nothing,
+    Head(ArchiveEdition),
+    /// Nothing, after a head.
+    Deleted,
+}
 
 /// The knowledge of a process about the place to which its URL leads.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct PlaceEvidence {
     /// The archive that the cluster has at this URL.
-    pub(crate) expected: Option<ArchiveEdition>,
-    /// The last head that was found there.
-    found: Option<ArchiveEdition>,
+    expected: Option<ArchiveEdition>,
+    finding: Finding,
     /// Whether this process has seen the cluster's uploads arrive there. An older head is then an operator's work.
     is_confirmed: bool,
 }
 
 impl PlaceEvidence {
-    pub(crate) fn note(&mut self, head: &Head) {
-        let has_risen = self
-            .found
-            .is_some_and(|before| before.is_behind(head.edition()));
-        self.found = Some(head.edition());
-        self.is_confirmed |= has_risen && self.check(self.found).is_ok();
+    pub(crate) fn expected(&self) -> Option<ArchiveEdition> {
+        self.expected
     }
 
-    /// The edition to tell other members.
-    pub(crate) fn edition(&self) -> Option<ArchiveEdition> {
-        match self.check(self.found) {
-            Ok(()) => self.found.or(self.expected),
-            Err(_) => self.expected,
+    /// The last report counts, because corrected clocks lower the time. One without a time keeps that of its archive.
+    pub(crate) fn expect(&mut self, mut edition: ArchiveEdition) {
+        if let Some(before) = self.expected
+            && before.created_ms == edition.created_ms
+        {
+            edition.strong_ms = edition.strong_ms.or(before.strong_ms);
+        }
+        self.expected = Some(edition);
+    }
+
+    pub(crate) fn note_head(&mut self, found: ArchiveEdition) {
+        if let Finding::Head(before) = self.finding
+            && (before.is_behind(found) || found.is_behind(before))
+        {
+            self.is_confirmed |= !self.is_old(before) || !self.is_old(found);
+        }
+        self.finding = Finding::Head(found);
+    }
+
+    pub(crate) fn note_nothing(&mut self) {
+        self.finding = match self.finding {
+            Finding::Unread | Finding::Nothing => Finding::Nothing,
+            Finding::Head(_) | Finding::Deleted => Finding::Deleted,
+        };
+    }
+
+    /// What this process has found itself. Fails before its first read has ended.
+    pub(crate) fn found(&self) -> Result<Option<ArchiveEdition>> {
+        match self.finding {
+            Finding::Unread => Err(Error::new(ErrorKind::Timeout, "the head is still unread")),
+            Finding::Nothing | Finding::Deleted => Ok(None),
+            Finding::Head(found) => Ok(Some(found)),
         }
     }
 
-    /// Checks the result of a read. A process that has found an archive before may find none after its deletion.
-    pub(crate) fn check(&self, read: Option<ArchiveEdition>) -> Result<()> {
-        if self.is_confirmed {
+    fn is_old(&self, read: ArchiveEdition) -> bool {
+        self.expected
+            .is_some_and(|expected| read.is_behind(expected))
+    }
+
+    /// Checks that a process may use the result of a read. One that has found an archive may create it again.
+    pub(crate) fn check_usable(&self, read: Option<ArchiveEdition>) -> Result<()> {
+        let has_found = matches!(self.finding, Finding::Head(_) | Finding::Deleted);
+        let may_differ = match read {
+            Some(read) => self.is_confirmed || !self.is_old(read),
+            None => has_found,
+        };
+        if may_differ {
             return Ok(());
         }
+        self.check_same(read)
+    }
+
+    /// Checks that a read has found what the other members have.
+    pub(crate) fn check_same(&self, read: Option<ArchiveEdition>) -> Result<()> {
         let Some(expected) = self.expected else {
             return Ok(());
         };
         match read {
-            None if self.found.is_none() => Err(misplaced("nothing")),
+            None => Err(misplaced("nothing")),
+            Some(read) if read.created_ms != expected.created_ms => Err(misplaced("another one")),
             Some(read) if read.is_behind(expected) => Err(misplaced("an old copy")),
-            _ => Ok(()),
+            Some(_) => Ok(()),
         }
     }
 
-    /// Checks that the result of a read is the expected archive, and no other one.
-    pub(crate) fn check_identity(&self, read: Option<ArchiveEdition>) -> Result<()> {
-        match (self.expected, read) {
-            (Some(_), None) => Err(misplaced("nothing")),
-            (Some(expected), Some(read)) if expected.created_ms != read.created_ms => {
-                Err(misplaced("another one"))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Whether a further read could show nothing new about the place.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.expected.is_none() || self.is_confirmed && self.check_identity(self.found).is_ok()
+    /// Whether this process knows its place to be the cluster's, or has no reason for doubt.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.expected.is_none() || self.is_confirmed
     }
 }
 

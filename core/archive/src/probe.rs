@@ -39,17 +39,6 @@ pub(crate) fn scratch_ms(name: &str) -> Option<u64> {
 }
 
 impl Archive {
-    /// Asks for an object that does not exist, to see whether the server accepts this process.
-    ///
-    /// # Errors
-    /// Those of `Objects`.
-    pub fn try_read(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let name = scratch_name(&self.requests.env);
-            self.requests.get(&name).await.map(drop)
-        })
-    }
-
     /// Writes a small object, and deletes it.
     ///
     /// # Errors

@@ -200,6 +200,8 @@ impl TopologyChange {
                 Ok(Some(topology.next().with_restores_ended(backups, *floor)))
             }
             Self::Inherit(_) if !topology.loads().may_inherit() => Ok(None),
+            // A first cluster that recovers before it has opened loads its own archive.
+            Self::Inherit(inheritance) if inheritance.generation <= topology.generation => Ok(None),
             Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),
             Self::Open(forced) | Self::AbandonLoad(forced) if *forced != topology.forced => {
                 Ok(None)

@@ -23,6 +23,15 @@ pub struct ArchiveEdition {
 }
 
 impl ArchiveEdition {
+    /// Says only which archive it is.
+    #[must_use]
+    pub fn without_time(self) -> Self {
+        Self {
+            strong_ms: None,
+            ..self
+        }
+    }
+
     /// Whether the other one is the same archive with later writes.
     #[must_use]
     pub fn is_behind(self, other: Self) -> bool {

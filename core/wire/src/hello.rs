@@ -1,5 +1,5 @@
 //! The hello is the first frame of each side, and the only one that is parsed before the peer is identified.
-//! Its size and layout never change, so that any two versions can read it. The peers then use the highest
+//! Its sizes and layout never change, so that any two versions can read it. The peers then use the highest
 //! protocol version that both support. `Handler::greet` decides whether to accept the peer.
 
 use bytes::{BufMut, Bytes};
@@ -12,12 +12,15 @@ use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, Time};
 use ringkeep_base::settings::CLUSTER_NAME_BYTES_MAX;
 use ringkeep_base::versions::VersionRange;
 
-/// Size of a hello in bytes. Zeros fill the space after its fields. It fills a jumbo frame, so that no connection
+/// Size of a hello in bytes. Zeros fill the space after its fields. It exceeds an Ethernet frame, so that no connection
 /// opens over a link that drops large packets (RFC 2923). IS-IS pads its hellos for the same reason.
-pub const HELLO_BYTES: usize = 9_216;
+pub const HELLO_BYTES: usize = 2_048;
+
+/// Size of the hello of a member that dials, which fills a jumbo frame. Many clients could fill a thin link with these.
+pub const HELLO_BYTES_MAX: usize = 9_216;
 
 /// Maximum size of the first frame in bytes, including its header.
-pub const FIRST_BYTES_MAX: usize = HEADER_BYTES + HELLO_BYTES;
+pub const FIRST_BYTES_MAX: usize = HEADER_BYTES + HELLO_BYTES_MAX;
 
 /// The frame version before the peers have agreed on one.
 pub(super) const VERSION_NONE: u8 = 0;
@@ -150,9 +153,9 @@ impl Hello {
     /// # Errors
     /// `Corruption` if the body is not a valid hello.
     pub fn decode(body: Bytes) -> Result<Self> {
-        if body.len() != HELLO_BYTES {
+        if ![HELLO_BYTES, HELLO_BYTES_MAX].contains(&body.len()) {
             return Err(Error::corrupt(format!(
-                "a hello has {HELLO_BYTES} bytes, not {}",
+                "a hello has {HELLO_BYTES} or {HELLO_BYTES_MAX} bytes, not {}",
                 body.len()
             )));
         }

@@ -13,16 +13,17 @@ use ringkeep_archive::Head;
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
-use ringkeep_ring::ArchiveEdition;
+use ringkeep_ring::{ArchiveEdition, majority};
 use ringkeep_wire::control::{FindArchive, FoundArchive, Kind};
 
 const READ_INTERVAL: Duration = Duration::from_secs(20);
 /// The members together write once in this time, because writes cost money.
 const WRITE_INTERVAL: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// How long the voters have to say whether they find an archive.
+/// How long the members have to say what they find, and how long each tries to read the head for that.
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
-const FIND_PAUSE: Duration = Duration::from_millis(20);
+const FRESH_READ_TIME: Duration = Duration::from_secs(1);
+const FIND_PAUSE: Duration = Duration::from_millis(50);
 
 /// Notes that the cluster has an archive at this node's URL, also for the next process.
 pub(super) fn expect_archive(core: &NodeCore, edition: ArchiveEdition) {
@@ -32,60 +33,83 @@ pub(super) fn expect_archive(core: &NodeCore, edition: ArchiveEdition) {
     }
 }
 
-/// Looks for the archive that another member is about to create or load.
+/// Says what this node finds at its URL, and never what it has only heard.
 pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArchive> {
     let status = &core.archive_status;
-    if !status.has_url(url) {
-        return Ok(FoundArchive { edition: None });
-    }
     let Some(archive) = status.archive() else {
-        return Ok(FoundArchive { edition: None });
+        return Ok(FoundArchive {
+            edition: None,
+            has_url: false,
+        });
     };
-    // What this node expects may come from the member that asks, so it counts only if the read finds nothing.
-    if archive.known_head().is_none()
-        && let Err(error) = archive.read_head().await
-        && archive.edition().is_none()
-    {
-        return Err(error);
-    }
+    let _an_earlier_read_serves = core
+        .env
+        .deadline(FRESH_READ_TIME)
+        .limit(archive.read_head())
+        .await;
     Ok(FoundArchive {
-        edition: archive.edition(),
+        edition: archive.found()?,
+        has_url: status.has_url(url),
     })
 }
 
+fn describe(edition: ArchiveEdition) -> String {
+    let created = rfc3339(edition.created_ms);
+    match edition.strong_ms {
+        Some(time_ms) => format!(
+            "one of {created} with the writes up to {}",
+            rfc3339(time_ms)
+        ),
+        None => format!("an incomplete one of {created}"),
+    }
+}
+
 impl HeadWriter {
-    /// Asks the other voters for their archive. No archiver may have told this member of it yet, as in a new cluster.
-    /// Returns the answers of those that have given one.
-    pub(super) async fn expect_what_others_find(&self) -> Result<Vec<FoundArchive>> {
+    /// Asks the other members what they find, because no archiver may have told this one yet. Has an entry for each that
+    /// is not down, with its answer if that has come in time.
+    pub(super) async fn expect_what_others_find(&self) -> Result<Vec<Option<FoundArchive>>> {
         let core = &self.core;
-        let mut others = self.topology()?.voters.clone();
+        let mut others = Vec::from_iter(self.topology()?.members.keys().copied());
         others.retain(|node| Some(*node) != core.topology.number());
         let deadline = core.env.deadline(FIND_TIMEOUT);
         let ask = |node: &NodeNumber| deadline.limit(self.ask_for_archive(*node, deadline));
         let replies = join_all(others.iter().map(ask)).await;
-        let answers = Vec::from_iter(replies.into_iter().flatten().flatten());
-        let editions = answers.iter().filter_map(|found| found.edition);
+        let mut answers = Vec::new();
+        for (node, reply) in others.into_iter().zip(replies) {
+            let answer = reply.ok().flatten();
+            if answer.is_some() || !core.peers.is_down(node) {
+                answers.push(answer);
+            }
+        }
+        let at_url = answers.iter().flatten().filter(|found| found.has_url);
+        let editions = at_url.filter_map(|found| found.edition);
         if let Some(latest) = editions.max_by_key(|edition| edition.strong_ms) {
             expect_archive(core, latest);
         }
         Ok(answers)
     }
 
-    /// Checks that a new cluster may load this head. If its founders find different archives, neither their number nor
-    /// the later writes show which one is meant.
-    pub(super) async fn check_founders_agree(&self, head: &Head) -> Result<()> {
+    /// Checks that a new cluster may load the head that this founder has found, or start empty if there is none. Of
+    /// different archives, neither the number of founders nor the later writes show which one is meant.
+    pub(super) async fn check_founders_agree(&self, head: Option<&Head>) -> Result<()> {
         let answers = self.expect_what_others_find().await?;
-        let mut editions = answers.iter().filter_map(|found| found.edition);
-        if let Some(other) = editions.find(|other| other.created_ms != head.created_ms) {
+        let own = head.map(Head::edition);
+        let mut editions = answers.iter().flatten().filter_map(|found| found.edition);
+        if let Some(other) = editions.find(|other| Some(*other) != own) {
             let text = format!(
-                "the founders find different archives at this URL, created at {} and at {}: give all members the same \
-                volume or endpoint, and start them again",
-                rfc3339(head.created_ms.min(other.created_ms)),
-                rfc3339(head.created_ms.max(other.created_ms))
+                "the founders find different archives. This node finds {}, and another founder {}: give all members the \
+                same URL, and the same volume or endpoint",
+                own.map_or_else(|| "nothing".to_owned(), describe),
+                describe(other)
             );
             return Err(Error::new(ErrorKind::Io, text));
         }
-        self.archive.check_place().await
+        let confirmations = 1 + answers.iter().flatten().count();
+        if own.is_none() && confirmations < majority(1 + answers.len()) {
+            let text = "this node finds no archive, but most founders have not confirmed that: check their access to it";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        Ok(())
     }
 
     /// Asks until a member answers or is down. A founder may not know yet that it is one.
@@ -136,8 +160,12 @@ impl HeadWriter {
     }
 
     async fn try_read(&self) -> Result<()> {
-        self.archive.try_read().await?;
-        self.archive.check_place().await
+        self.archive.check_place().await?;
+        // A copy that another cluster has loaded keeps up with this one's time.
+        match self.foreign_head() {
+            Some(head) => self.check_own(&head),
+            None => Ok(()),
+        }
     }
 
     fn write_interval(&self) -> Duration {

@@ -22,8 +22,8 @@ use ringkeep_base::watched::Watched;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result, Settings};
 use ringkeep_life::{Life, Reach};
 use ringkeep_peers::TopologySource;
-use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::{ArchiveEdition, Kind};
 use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, ArchiveNews};
 
@@ -121,6 +121,8 @@ struct Progress {
     failures: BTreeMap<Duty, (Error, Instant)>,
     /// The archive's count of rewinds when these times were taken from its head.
     rewinds: u64,
+    /// Whether the head has proved to be this cluster's, and no old copy.
+    has_opened: bool,
     /// Rises with each change that the members should hear at once.
     edition: u64,
 }
@@ -228,8 +230,7 @@ impl Archiver {
         let (activity, load_failure) = self.core.archive_status.own_load();
         let watches_head = self.core.life.look(Life::watches_head);
         let cannot_read = self.core.life.look(Life::is_cut_off);
-        let is_misplaced = self.writer.finds_foreign_head();
-        let edition = self.writer.edition();
+        let is_misplaced = self.writer.foreign_head().is_some();
         let would_recover = self.core.life.look(Life::would_recover);
         let doubt = self.doubt();
         let silence = self.writer.archive.silence();
@@ -245,6 +246,16 @@ impl Archiver {
             let is_doubted = doubt.is_some()
                 || progress.failures.contains_key(&Duty::Scrub)
                 || progress.failures.contains_key(&Duty::Damage);
+            let is_cut_off = cannot_read || cannot_write || is_misplaced;
+            let edition = match self.writer.archive.found() {
+                Ok(Some(found)) if progress.has_opened && !is_cut_off => Some(found),
+                // A time that members only pass on to each other could never be corrected.
+                _ => self
+                    .writer
+                    .archive
+                    .expected()
+                    .map(ArchiveEdition::without_time),
+            };
             ArchiveNews {
                 nonce: self.core.identity.nonce,
                 strong_ms: progress.strong.time_ms,
@@ -253,7 +264,7 @@ impl Archiver {
                 activity,
                 failure: load_failure.or(failure).or(doubt).or(silence),
                 watches_head,
-                is_cut_off: cannot_read || cannot_write || is_misplaced,
+                is_cut_off,
                 would_recover,
                 url: self.core.settings.archive.clone().unwrap_or_default(),
                 edition,
@@ -319,6 +330,11 @@ impl Archiver {
 
     /// Checks that the head is this cluster's, or creates it.
     async fn open(&self) -> Result<()> {
+        // After a restart, only the other members know how far the archive reaches.
+        let expected = self.writer.archive.expected();
+        if expected.is_some_and(|edition| edition.strong_ms.is_none()) {
+            self.writer.expect_what_others_find().await?;
+        }
         let rewinds = self.writer.archive.rewinds();
         let head = self.writer.read_or_create().await?;
         let is_own = head.roster.cluster == self.writer.topology()?.cluster;
@@ -334,6 +350,7 @@ impl Archiver {
         }
         self.progress.change(|progress| {
             progress.failures.clear();
+            progress.has_opened = true;
             progress.rewinds = rewinds;
             progress.strong = Reached {
                 time_ms: head.strong_ms,

@@ -11,7 +11,7 @@ use ringkeep_archive::{Archive, Head, Mark, Writer};
 use ringkeep_base::{BucketId, Error, ErrorKind, Result};
 use ringkeep_life::{Life, Member, Phase, Renewal, Roster};
 use ringkeep_peers::current;
-use ringkeep_ring::{ArchiveEdition, Kind, Topology, majority};
+use ringkeep_ring::{Kind, Topology};
 use ringkeep_wire::control::{Peer, decode_topology, encode_topology};
 
 /// Pause after a renewal that has changed nothing.
@@ -96,35 +96,26 @@ impl HeadWriter {
             Some(head) => head,
             None => self.create().await?,
         };
-        if let Some(edition) = self.edition() {
-            expect_archive(&self.core, edition);
+        if self.foreign_head().is_none() {
+            expect_archive(&self.core, head.edition().without_time());
         }
         Ok(head)
     }
 
-    /// Whether the URL has led to the head of another cluster, which this one is not about to load.
-    pub(super) fn finds_foreign_head(&self) -> bool {
-        let (Ok(topology), Some(head)) = (self.topology(), self.archive.known_head()) else {
-            return false;
-        };
-        !topology.opening && head.roster.cluster != topology.cluster
-    }
-
-    /// The archive that the members should expect at this URL, if this one can tell.
-    pub(super) fn edition(&self) -> Option<ArchiveEdition> {
-        if self.finds_foreign_head() {
-            return None;
-        }
-        self.archive.edition()
+    /// The last head, if it is that of another cluster, and this one is not about to load it.
+    pub(super) fn foreign_head(&self) -> Option<Arc<Head>> {
+        let topology = self.topology().ok().filter(|known| !known.opening)?;
+        let head = self.archive.known_head()?;
+        (head.roster.cluster != topology.cluster).then_some(head)
     }
 
     async fn create(&self) -> Result<Arc<Head>> {
-        let answers = self.expect_what_others_find().await?;
-        let topology = self.topology()?;
-        if topology.opening && answers.len() + 1 < majority(topology.voters.len()) {
-            let text = "this node finds no archive, but most founders have not confirmed that: check their access to it";
-            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        if self.topology()?.opening {
+            self.check_founders_agree(None).await?;
+        } else {
+            self.expect_what_others_find().await?;
         }
+        let topology = self.topology()?;
         // A cluster that has served nobody lacks nothing.
         let complete_ms = topology.opening.then(|| self.core.env.unix_ms());
         if topology.opening && topology.generation > 1 {

@@ -147,7 +147,7 @@ impl HeadWriter {
         if seen.roster.cluster == cluster {
             return Ok(());
         }
-        self.check_founders_agree(&seen).await?;
+        self.check_founders_agree(Some(&seen)).await?;
         check_inheritable(core, &seen)?;
         let spool = self.keep_downloads().await;
         if check == Check::Segments {

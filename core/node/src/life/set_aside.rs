@@ -252,7 +252,7 @@ impl SetAside {
             return Ok(!names.is_empty());
         };
         for name in &names {
-            archive.check_place().await?;
+            check_place(archive).await?;
             local.move_set_aside(name, archive).await?;
             self.kept.lock().retain(|kept| kept != name);
             let url = set_aside_url(url, name);
@@ -334,7 +334,7 @@ impl SetAside {
         finding: &Finding,
         name: &str,
     ) -> Result<()> {
-        place.check_place().await?;
+        check_place(place).await?;
         let topology = directory.topology;
         let archive = place.set_aside_by(name);
         let head = Head {
@@ -532,4 +532,12 @@ impl Pages<'_> {
         }
         Ok((!page.is_empty()).then_some(page))
     }
+}
+
+/// Writes that are set aside must not end up in a bare mount point. A trusted place takes them even if its head is damaged.
+async fn check_place(archive: &Archive) -> Result<()> {
+    if archive.is_place_trusted() {
+        return Ok(());
+    }
+    archive.check_place().await
 }

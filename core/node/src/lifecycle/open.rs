@@ -18,8 +18,8 @@ use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::life::{self, Incarnation, Incarnations, marks};
 use crate::requests::Service;
 use crate::topology::{
-    AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos,
-    Routing, UpgradeTimer, first_topology, founders, is_ephemeral, member,
+    AcceptorState, Activate, Agreement, FirstMembers, Gossip, Handshakes, Joining, Moves,
+    NodeTopology, Paxos, Routing, UpgradeTimer, first_topology, founders, is_ephemeral, member,
 };
 use crate::{Node, NodeCore, NodeParts, archive};
 use ringkeep_base::AccessLevel;
@@ -506,7 +506,11 @@ impl NodeCore {
                 // Without a port, nobody can join, so the owners are fixed from the start.
                 let sealed = self.settings.listen.is_none();
                 let me = member(&self.env, &self.settings, &self.identity.id)?;
-                let first = first_topology(&self.env, &self.settings, vec![me], sealed)?;
+                let founders = FirstMembers {
+                    members: vec![me],
+                    has_archive: self.settings.archive.is_some(),
+                };
+                let first = first_topology(&self.env, &self.settings, founders, sealed)?;
                 self.topology.confirm(first, &[]).await?;
             } else if self.settings.seeds.is_empty() {
                 return Err(Error::invalid(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::founding::first_topology;
+use super::founding::{FirstMembers, first_topology};
 use super::paxos::{Attempt, BUSY, Paxos, Voter};
 use super::reservation::Reservation;
 use super::{NodeTopology, unwritable_leaver};
@@ -22,7 +22,7 @@ use ringkeep_membership::chain::{Decree, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
-use ringkeep_ring::{DEAD_AFTER, Departure, Member, MovePlanner, Topology, majority};
+use ringkeep_ring::{DEAD_AFTER, Departure, MovePlanner, Topology, majority};
 use ringkeep_storage::Engine;
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
@@ -170,7 +170,7 @@ impl Agreement {
                     }
                 })
                 .collect();
-            let value = move |_: Vec<Member>| Ok(encode_topology(&next));
+            let value = move |_: FirstMembers| Ok(encode_topology(&next));
             match self
                 .paxos
                 .attempt(decree, me, &voters, outbid, deadline, value)
@@ -428,9 +428,9 @@ impl Agreement {
                 Voter::Address(number, address.clone())
             });
         }
-        let value = |members: Vec<Member>| {
+        let value = |founders: FirstMembers| {
             let sealed = false;
-            first_topology(&self.env, &self.settings, members, sealed)
+            first_topology(&self.env, &self.settings, founders, sealed)
                 .map(|first| encode_topology(&first))
         };
         let deadline = self.env.deadline(self.settings.timeout());

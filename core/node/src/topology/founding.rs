@@ -10,11 +10,19 @@ use ringkeep_membership::Founders;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{BucketSettings, Location, Member, Replicas, Topology};
 
+/// The nodes that found a cluster together.
+#[derive(Default, Debug)]
+pub(crate) struct FirstMembers {
+    pub(crate) members: Vec<Member>,
+    /// Whether one of them has the setting `archive`. The cluster must then not start empty without a look at it.
+    pub(crate) has_archive: bool,
+}
+
 /// Creates the first topology of a new cluster. Without a port no node can join later, so it is sealed.
 pub(crate) fn first_topology(
     env: &Env,
     settings: &Settings,
-    members: Vec<Member>,
+    founders: FirstMembers,
     sealed: bool,
 ) -> Result<Topology> {
     let mut cluster = [0; 16];
@@ -29,11 +37,11 @@ pub(crate) fn first_topology(
         key,
         settings.partitions,
         default_bucket(settings),
-        members,
+        founders.members,
         sealed,
     )?;
     Ok(Topology {
-        opening: settings.archive.is_some(),
+        opening: founders.has_archive,
         ..first
     })
 }

@@ -27,7 +27,7 @@ use ringkeep_membership::{Evidence, GossipState, MemberStateChange, Members, Ref
 use ringkeep_peers::{HealthObservation, Peers, TopologySource};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_wire::control::{self, Kind};
-use ringkeep_wire::{HELLO_BYTES, Hello, Request, Response, Role};
+use ringkeep_wire::{HELLO_BYTES_MAX, Hello, Request, Response, Role};
 
 /// How often a member dials the addresses of its seeds that belong to no member, and tries one link with a large message.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -262,7 +262,7 @@ impl Gossip {
             neighbours.iter().nth(at).copied()
         };
         if let Some(node) = self.topology.with_members(choose).flatten() {
-            self.send_delta(node, Vec::new(), Bytes::from_static(&[0; HELLO_BYTES]));
+            self.send_delta(node, Vec::new(), Bytes::from_static(&[0; HELLO_BYTES_MAX]));
         }
     }
 

@@ -30,7 +30,7 @@ mod verification;
 pub(crate) use agreement::Agreement;
 pub(crate) use current::{Activate, NodeTopology};
 pub(crate) use faulty_disks::{is_faulty, unwritable_leaver};
-pub(crate) use founding::{first_topology, founders, is_ephemeral, member};
+pub(crate) use founding::{FirstMembers, first_topology, founders, is_ephemeral, member};
 pub(crate) use gossip::Gossip;
 pub(crate) use handshakes::Handshakes;
 pub(crate) use joining::{Joining, LOOKUP_TIMEOUT};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
 
 use super::NodeTopology;
-use super::founding::member;
+use super::founding::{FirstMembers, member};
 use crate::life::Incarnation;
 use crate::lifecycle::NodeContext;
 use ringkeep_base::env::{Deadline, Env};
@@ -20,7 +20,7 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_membership::chain::{Chain, Decree, FIRST, Founders, Refusal, admit};
 use ringkeep_membership::consensus::{Ballot, Promise, Proposer, Step};
 use ringkeep_peers::{Peers, TopologySource};
-use ringkeep_ring::{Member, Topology, majority};
+use ringkeep_ring::{Topology, majority};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::control::{self, Kind, decode_topology};
@@ -206,7 +206,7 @@ impl Paxos {
         voters: &[Voter],
         outbid: Ballot,
         deadline: Deadline,
-        value: impl FnOnce(Vec<Member>) -> Result<Bytes>,
+        value: impl FnOnce(FirstMembers) -> Result<Bytes>,
     ) -> Result<Attempt> {
         let ballot = self.next_ballot(outbid, me).await?;
         let prepare = Kind::Prepare(control::Prepare {
@@ -224,7 +224,7 @@ impl Paxos {
         let patience = self.env.deadline(FOUNDING_GRACE).min(deadline);
         let founding = self.topology.current().is_none();
         let mut promises = Vec::new();
-        let mut founders = Vec::new();
+        let mut founders = FirstMembers::default();
         let mut reasons = String::new();
         // A founding waits for every founder for a while. Other decrees need only a majority.
         loop {
@@ -239,8 +239,10 @@ impl Paxos {
                         promised,
                         accepted,
                         founder,
+                        has_archive,
                     } = promise;
-                    founders.extend(founder);
+                    founders.members.extend(founder);
+                    founders.has_archive |= has_archive;
                     promises.push((from, Promise { promised, accepted }));
                 }
                 // That cluster may be closing. If not, it admits this node.
@@ -463,6 +465,7 @@ impl Paxos {
                     promised: promise.promised,
                     accepted: promise.accepted,
                     founder,
+                    has_archive: self.settings.archive.is_some(),
                 })
             }
             Some(value) => {

@@ -34,6 +34,8 @@ messages! {
         accepted: Option<Vote>,
         /// The responding node, while a cluster is founded.
         founder: Option<Member>,
+        /// Whether that founder has the setting `archive`.
+        has_archive: bool,
     }
 
     pub struct Accept {

@@ -113,16 +113,18 @@ messages! {
         demand: u64,
     }
 
-    /// Asks a member whether it finds an archive at a URL. Answered by a `FoundArchive`.
+    /// Asks a member which archive it finds. Answered by a `FoundArchive`.
     pub struct FindArchive {
         /// The sender's setting `archive`.
         url: String,
     }
 
-    /// The archive that a member finds at a URL, or expects there.
+    /// What a member finds at its own URL.
     pub struct FoundArchive {
-        /// `None` if there is none, or if the member has another URL.
+        /// `None` if there is no archive, or if the member lacks the setting.
         edition: Option<ArchiveEdition>,
+        /// Whether its URL is the sender's.
+        has_url: bool,
     }
 
     /// Asks a member for its `Watermark`.

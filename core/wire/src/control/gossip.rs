@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::topology::PARTITIONS;
-use crate::hello::HELLO_BYTES;
+use crate::hello::HELLO_BYTES_MAX;
 use crate::layout::extensible::{extensible, messages};
 use ringkeep_base::ids::ClusterId;
 use ringkeep_membership::gossip::{Ack, Syn};
@@ -31,7 +31,7 @@ messages! {
         /// The states that the receiver lacked.
         states: Vec<GossipState> = MEMBERS,
         /// Zeros, which show whether the link carries large packets.
-        padding: Bytes = HELLO_BYTES,
+        padding: Bytes = HELLO_BYTES_MAX,
     }
 
     /// Confirms a `GossipDelta`.

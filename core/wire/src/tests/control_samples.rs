@@ -232,6 +232,7 @@ fn paxos() -> Samples {
             value: value.clone(),
         }),
         founder: Some(joiner()),
+        has_archive: true,
     };
     let accept = control::Accept {
         decree,
@@ -670,7 +671,10 @@ fn archive() -> Samples {
         ),
         (
             "found_archive",
-            Kind::FoundArchive(control::FoundArchive { edition }),
+            Kind::FoundArchive(control::FoundArchive {
+                edition,
+                has_url: true,
+            }),
         ),
         (
             "ask_watermark",

@@ -291,7 +291,7 @@ async fn peers_that_are_no_members_must_finish_their_frames() {
 }
 
 #[tokio::test]
-async fn nothing_but_a_hello_of_its_one_size_is_taken_first() {
+async fn nothing_but_a_hello_of_a_known_size_is_taken_first() {
     let env = env();
     let (transport, address, limits) = server(&env).await;
     let not_hello = echo_frame(1, b"hello");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringkeep::ErrorKind;
+use ringkeep::{ErrorKind, Settings};
 use ringkeep_archive::{Head, MemoryObjects};
 use ringkeep_base::ids::ClusterId;
 use ringkeep_simulation::deployment::{Deployment, GRACE};
@@ -48,6 +48,18 @@ async fn archive_of_other_cluster(app: &Deployment) -> Arc<MemoryObjects> {
     };
     app.change_head_in(&other, &of_other_cluster).await;
     other
+}
+
+fn use_archive(settings: &mut Settings) {
+    settings.archive = Some("s3://bucket/app".to_owned());
+}
+
+async fn require_health(app: &Deployment) {
+    for replica in app.running() {
+        let status = app.node(replica).status().await.unwrap();
+        app.require(status.health == "healthy", "a healthy cluster")
+            .await;
+    }
 }
 
 async fn require_no_archive(app: &Deployment, bucket: &MemoryObjects) {
@@ -163,14 +175,154 @@ fn a_member_that_finds_an_old_copy_says_so_and_leaves_the_uploads_to_others() {
 }
 
 #[test]
-fn a_new_cluster_loads_the_archive_although_one_founder_finds_an_old_copy() {
+fn an_archiver_that_restarts_on_an_old_copy_leaves_the_uploads_to_others() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let copy = copy_of_archive(app);
+        app.env.sleep(SECOND * 65).await;
+        app.kill(0);
+        app.env.sleep(SECOND / 10).await;
+        app.set_bucket(0, &copy);
+        app.start(0).await;
+        app.env.sleep(SECOND * 60).await;
+        require_note(app, 1, "an old copy").await;
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn members_report_an_archiver_whose_uploads_no_longer_arrive() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let copy = copy_of_archive(app);
+        app.env.sleep(SECOND * 65).await;
+        app.kill(0);
+        app.env.sleep(SECOND / 10).await;
+        app.set_bucket(0, &copy);
+        // It can ask nobody before it begins.
+        app.split_off(&[0]);
+        app.start(0).await;
+        app.env.sleep(SECOND * 7).await;
+        app.network.heal_all();
+        app.env.sleep(SECOND * 60).await;
+        require_note(app, 0, MISPLACED).await;
+    });
+}
+
+#[test]
+fn a_member_reports_a_copy_that_another_cluster_writes() {
+    with_three(async |app| {
+        let copy = copy_of_archive(app);
+        let loaded_elsewhere = |head: &mut Head| {
+            head.roster.cluster = ClusterId([7; 16]);
+            head.strong_ms = head.strong_ms.map(|time_ms| time_ms + 3_600_000);
+        };
+        app.change_head_in(&copy, &loaded_elsewhere).await;
+        add_misplaced(app, &copy).await;
+        app.env.sleep(SECOND * 40).await;
+        require_note(app, 0, "belongs to cluster").await;
+    });
+}
+
+#[test]
+fn clocks_that_were_corrected_do_not_make_the_archive_an_old_copy() {
+    with_three(async |app| {
+        app.stop(&app.running()).await;
+        let from_the_future = |head: &mut Head| {
+            head.strong_ms = head.strong_ms.map(|time_ms| time_ms + 3_600_000);
+        };
+        app.change_head(&from_the_future).await;
+        app.add_many(3).await;
+        app.await_generation(2).await;
+        app.env.sleep(SECOND * 60).await;
+        require_health(app).await;
+        app.stop(&app.running()).await;
+    });
+}
+
+#[test]
+fn a_new_cluster_loads_nothing_while_one_founder_finds_an_old_copy() {
     for misplaced in 0..3 {
         with_three(async |app| {
             let copy = copy_of_archive(app);
             app.env.sleep(SECOND * 12).await;
             app.stop(&app.running()).await;
             found_with_one_misplaced(app, misplaced, &copy).await;
+            let mut founders = app.running();
+            let misplaced = founders.remove(misplaced);
+            expect_unready(app, founders[0], "different archives").await;
+            app.kill(misplaced);
+            app.env.sleep(SECOND).await;
+            app.set_bucket(misplaced, &app.objects);
+            app.start(misplaced).await;
             app.await_generation(2).await;
+        });
+    }
+}
+
+#[test]
+fn the_only_voter_of_two_founders_asks_the_other_one() {
+    for misplaced in 0..2 {
+        with_three(async |app| {
+            let elsewhere = MemoryObjects::new(&app.env, 1);
+            app.stop(&app.running()).await;
+            app.configure(|settings| settings.expect = 2);
+            let founders = [app.create(), app.create()];
+            app.set_bucket(founders[misplaced], &elsewhere);
+            for founder in founders {
+                app.start(founder).await;
+            }
+            app.await_generation(2).await;
+            require_no_archive(app, &elsewhere).await;
+        });
+    }
+}
+
+#[test]
+fn a_founder_with_another_url_or_none_starts_no_empty_cluster() {
+    for url in [None, Some("s3://bucket/typo")] {
+        with_three(async |app| {
+            let elsewhere = MemoryObjects::new(&app.env, 1);
+            app.stop(&app.running()).await;
+            let first = app.create();
+            app.set_bucket(first, &elsewhere);
+            app.configure(|settings| settings.archive = url.map(str::to_owned));
+            app.start(first).await;
+            app.configure(|settings| settings.archive = Some("s3://bucket/app".to_owned()));
+            app.add_many(2).await;
+            app.await_generation(2).await;
+            require_no_archive(app, &elsewhere).await;
+        });
+    }
+}
+
+#[test]
+fn a_first_start_creates_its_archive_over_a_slow_link() {
+    Deployment::run(1, use_archive, async |app| {
+        for founder in [app.create(), app.create(), app.create()] {
+            app.slow_down_bucket(founder, SECOND * 2);
+            app.start(founder).await;
+        }
+        app.all_ready().await;
+    });
+}
+
+#[test]
+fn a_first_start_outlasts_the_replacement_of_two_founders() {
+    for (survivor, has_head) in [(0, false), (1, false), (0, true), (2, true)] {
+        Deployment::run(1, use_archive, async |app| {
+            let mut founders = vec![app.create(), app.create(), app.create()];
+            for founder in &founders {
+                app.slow_down_bucket(*founder, SECOND);
+                app.start(*founder).await;
+            }
+            let lacks_head = || has_head && !app.objects.contents().contains_key("head");
+            while app.node(survivor).topology().is_none() || lacks_head() {
+                app.env.sleep(SECOND / 10).await;
+            }
+            founders.retain(|founder| *founder != survivor);
+            app.lose(&founders);
+            app.add_many(2).await;
+            app.all_ready().await;
         });
     }
 }
@@ -224,11 +376,7 @@ fn a_running_cluster_creates_a_deleted_archive_again() {
             app.objects.remove(name);
         }
         app.env.sleep(SECOND * 90).await;
-        for replica in app.running() {
-            let status = app.node(replica).status().await.unwrap();
-            app.require(status.health == "healthy", "a healthy cluster")
-                .await;
-        }
+        require_health(app).await;
         allow_usual_loss(app).await;
         kill_all_and_restore(app).await;
     });

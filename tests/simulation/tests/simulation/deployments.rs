@@ -616,6 +616,8 @@ fn a_newcomer_that_is_slow_to_connect_reports_no_lost_majority() {
         }
         app.env.sleep(SECOND * 12).await;
         assert!(!is_alarmed());
+        app.network.heal_all();
+        app.ready(newcomer).await;
         app.lose(&[0, 1, 2]);
         app.env.sleep(SECOND * 30).await;
         assert!(is_alarmed());
