@@ -25,6 +25,9 @@ type Connected = Box<dyn FnOnce(Result<Arc<Connection>>) + Send>;
 /// Time between two checks for callers whose deadline passes during a dial.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 
+/// How long a link stays doubted without a further dial that fails.
+const DOUBT_TIME: Duration = Duration::from_secs(60);
+
 /// The connection pool of a node or client.
 pub struct Pool {
     env: Env,
@@ -36,6 +39,8 @@ pub struct Pool {
     connect_timeout: Duration,
     slots: Mutex<BTreeMap<String, Slot>>,
     lost: Arc<Lost>,
+    /// The addresses that are dialed with a large hello, and until when.
+    doubted: Mutex<BTreeMap<String, Deadline>>,
 }
 
 /// Addresses of connections that have ended and were not reported yet.
@@ -103,6 +108,7 @@ impl Pool {
             connect_timeout,
             slots,
             lost,
+            doubted: Mutex::default(),
         })
     }
 
@@ -285,6 +291,13 @@ impl Pool {
         }
     }
 
+    /// Notes that the link to an address may drop large packets. No new connection opens there while it does.
+    pub fn doubt_link(&self, address: &str) {
+        let mut doubted = self.doubted.lock();
+        doubted.retain(|_, until| !until.passed());
+        doubted.insert(address.to_owned(), self.env.deadline(DOUBT_TIME));
+    }
+
     /// Closes all connections. Callers that wait for one fail.
     pub fn close(&self) {
         let slots = std::mem::take(&mut *self.slots.lock());
@@ -315,7 +328,12 @@ impl Pool {
     /// Opens a connection to an address.
     async fn open(&self, address: &str) -> Result<Arc<Connection>> {
         let deadline = self.env.deadline(self.connect_timeout);
-        let hello = (self.introduce)();
+        let doubt = self.doubted.lock().remove(address);
+        let is_large = doubt.is_some_and(|until| !until.passed());
+        let hello = Hello {
+            is_large,
+            ..(self.introduce)()
+        };
         let dialed = Connection::dial(
             &self.env,
             self.transport.as_ref(),
@@ -338,8 +356,10 @@ impl Pool {
                 format!("{address} did not answer in time"),
             )),
         };
-        if let Ok(connection) = &opened {
-            self.watch(address.to_owned(), Arc::clone(connection));
+        match &opened {
+            Ok(connection) => self.watch(address.to_owned(), Arc::clone(connection)),
+            Err(_) if is_large => self.doubt_link(address),
+            Err(_) => {}
         }
         // A failed dial has not sent any request.
         opened.map_err(|error| {

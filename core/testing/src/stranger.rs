@@ -27,6 +27,7 @@ pub fn hello(node: &Node) -> Result<Hello> {
     Ok(Hello {
         token: None,
         cluster_name: String::new(),
+        is_large: false,
         versions: VersionRange::SUPPORTED,
         role: Role::Member,
         cluster: Some(topology.cluster),

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use super::frame::{Frame, HEADER_BYTES, Kind, Outgoing};
 use super::grant::Grant;
 use super::handler::Handler;
-use super::hello::{HELLO_BYTES, HELLO_BYTES_MAX, Hello, Role, VERSION_NONE};
+use super::hello::{Hello, Role, VERSION_NONE};
 use super::lateness::{self, Arrivals};
 use super::limits::Limits;
 use super::message::EMPTY;
@@ -635,11 +635,7 @@ impl Drop for EndOnDrop {
 
 /// Sends our hello, and returns the peer's hello and the agreed protocol version.
 pub(super) async fn introduce(duplex: &mut Duplex, hello: &Hello) -> Result<(Hello, u8)> {
-    let bytes = match hello.role {
-        Role::Client => HELLO_BYTES,
-        Role::Member | Role::Joiner => HELLO_BYTES_MAX,
-    };
-    send_hello(&*duplex.sender, hello, bytes)?;
+    send_hello(&*duplex.sender, hello)?;
     let frame = duplex.receiver.receive_hello().await?.ok_or_else(|| {
         Error::new(
             ErrorKind::Closed,
@@ -664,10 +660,9 @@ pub(super) async fn introduce(duplex: &mut Duplex, hello: &Hello) -> Result<(Hel
     }
 }
 
-pub(super) fn send_hello(sender: &dyn FrameSender, hello: &Hello, bytes: usize) -> Result<()> {
+pub(super) fn send_hello(sender: &dyn FrameSender, hello: &Hello) -> Result<()> {
     let mut head = Vec::new();
     hello.encode(&mut head);
-    head.resize(bytes, 0);
     sender.send(Outgoing {
         version: VERSION_NONE,
         kind: Kind::Hello,

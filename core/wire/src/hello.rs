@@ -14,9 +14,9 @@ use ringkeep_base::versions::VersionRange;
 
 /// Size of a hello in bytes. Zeros fill the space after its fields. It exceeds an Ethernet frame, so that no connection
 /// opens over a link that drops large packets (RFC 2923). IS-IS pads its hellos for the same reason.
-pub const HELLO_BYTES: usize = 2_048;
+const HELLO_BYTES: usize = 2_048;
 
-/// Size of the hello of a member that dials, which fills a jumbo frame. Many clients could fill a thin link with these.
+/// Size of a large hello, which fills a jumbo frame. If each dial had one, they could fill a thin link.
 pub const HELLO_BYTES_MAX: usize = 9_216;
 
 /// Maximum size of the first frame in bytes, including its header.
@@ -68,6 +68,8 @@ pub struct Hello {
     pub token: Option<Token>,
     /// The configured cluster name, at most 64 bytes. Empty if none is set.
     pub cluster_name: String,
+    /// Whether it has `HELLO_BYTES_MAX`, because the link may drop large packets.
+    pub is_large: bool,
 }
 
 const FLAG_CLUSTER: u8 = 1;
@@ -90,6 +92,7 @@ impl Hello {
             id: String::new(),
             token: None,
             cluster_name: String::new(),
+            is_large: false,
         }
     }
 
@@ -110,7 +113,12 @@ impl Hello {
 
     /// Appends the encoded hello. Texts that exceed their limits are truncated.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let end = out.len() + HELLO_BYTES;
+        let bytes = if self.is_large {
+            HELLO_BYTES_MAX
+        } else {
+            HELLO_BYTES
+        };
+        let end = out.len() + bytes;
         out.put_slice(&MAGIC);
         out.put_slice(&[self.versions.least, self.versions.most]);
         out.put_u8(match self.role {
@@ -153,7 +161,8 @@ impl Hello {
     /// # Errors
     /// `Corruption` if the body is not a valid hello.
     pub fn decode(body: Bytes) -> Result<Self> {
-        if ![HELLO_BYTES, HELLO_BYTES_MAX].contains(&body.len()) {
+        let is_large = body.len() == HELLO_BYTES_MAX;
+        if !is_large && body.len() != HELLO_BYTES {
             return Err(Error::corrupt(format!(
                 "a hello has {HELLO_BYTES} or {HELLO_BYTES_MAX} bytes, not {}",
                 body.len()
@@ -194,6 +203,7 @@ impl Hello {
                 .map(Token::new)
                 .transpose()?,
             cluster_name: reader.text(CLUSTER_NAME_BYTES_MAX)?,
+            is_large,
         })
     }
 }

@@ -49,7 +49,7 @@ pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use frame::{Frame, FrameDecoder, HEADER_BYTES, Kind, Outgoing};
 pub use grant::{Grant, NODE_SUFFIX};
 pub use handler::{Handled, Handler};
-pub use hello::{FIRST_BYTES_MAX, HELLO_BYTES, HELLO_BYTES_MAX, Hello, Role};
+pub use hello::{FIRST_BYTES_MAX, HELLO_BYTES_MAX, Hello, Role};
 pub use ingest::Ingest;
 pub use lateness::WRITE_LATE_MAX;
 pub use limits::{Limits, MERGED_BYTES_MAX, check_record};

@@ -11,7 +11,7 @@ use super::connection::send_hello;
 use super::connection_limit::ConnectionLimit;
 use super::frame::{Kind, Outgoing};
 use super::handler::Handler;
-use super::hello::{HELLO_BYTES, Hello, Role, VERSION_NONE};
+use super::hello::{Hello, Role, VERSION_NONE};
 use super::limits::Limits;
 
 use super::response::Response;
@@ -189,7 +189,7 @@ async fn greet(
         .and_then(|agreed| Ok((agreed, open_quota(&mut duplex, &theirs, handler)?)));
     match greeted {
         Ok(((version, ours), quota)) => {
-            send_hello(&*duplex.sender, &ours, HELLO_BYTES)?;
+            send_hello(&*duplex.sender, &ours)?;
             Ok(Greeted {
                 duplex,
                 theirs,

@@ -660,6 +660,7 @@ impl NodeCore {
             id: self.identity.id.clone(),
             token: None,
             cluster_name,
+            is_large: false,
         }
     }
 }

@@ -27,7 +27,7 @@ use ringkeep_membership::{Evidence, GossipState, MemberStateChange, Members, Ref
 use ringkeep_peers::{HealthObservation, Peers, TopologySource};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_wire::control::{self, Kind};
-use ringkeep_wire::{HELLO_BYTES_MAX, Hello, Request, Response, Role};
+use ringkeep_wire::{Done, HELLO_BYTES_MAX, Hello, Request, Response, Role};
 
 /// How often a member dials the addresses of its seeds that belong to no member, and tries one link with a large message.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -254,16 +254,28 @@ impl Gossip {
     }
 
     /// Sends a large message to the neighbour whose turn it is. Gossip alone would not notice a link that has begun to drop
-    /// large packets. The connection then stalls, and no new one opens, because a hello is as large.
+    /// large packets. The connection then stalls, and no new one opens, because its hello will be as large.
     fn try_link(&self, turn: usize) {
         let choose = |members: &mut Members| {
             let neighbours = members.neighbours();
             let at = turn.checked_rem(neighbours.len())?;
             neighbours.iter().nth(at).copied()
         };
-        if let Some(node) = self.topology.with_members(choose).flatten() {
-            self.send_delta(node, Vec::new(), Bytes::from_static(&[0; HELLO_BYTES_MAX]));
-        }
+        let chosen = self.topology.with_members(choose).flatten();
+        let Some(node) = chosen.filter(|node| !self.peers.is_down(*node)) else {
+            return;
+        };
+        let Some(address) = self.peers.address(node) else {
+            return;
+        };
+        let pool = Arc::clone(self.peers.pool());
+        let done = move |reply: Result<Response>| {
+            if reply.is_err() {
+                pool.doubt_link(&address);
+            }
+        };
+        let padding = Bytes::from_static(&[0; HELLO_BYTES_MAX]);
+        self.send_delta(node, Vec::new(), padding, Box::new(done));
     }
 
     fn has_member(&self, node: NodeNumber) -> bool {
@@ -469,11 +481,12 @@ impl Gossip {
         self.locate_members();
         self.judge();
         if let Some(states) = lacking.filter(|states| !states.is_empty()) {
-            self.send_delta(node, states, Bytes::new());
+            // If this is lost, a later round sends it again.
+            self.send_delta(node, states, Bytes::new(), Box::new(drop));
         }
     }
 
-    fn send_delta(&self, node: NodeNumber, states: Vec<GossipState>, padding: Bytes) {
+    fn send_delta(&self, node: NodeNumber, states: Vec<GossipState>, padding: Bytes, done: Done) {
         let Some(topology) = self.topology.current() else {
             return;
         };
@@ -484,10 +497,9 @@ impl Gossip {
         }));
         self.bytes_sent
             .fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        // If this is lost, a later round sends it again.
         let deadline = self.env.deadline(self.interval() * 2);
         self.peers
-            .submit(node, Request::Control(bytes), deadline, Box::new(drop));
+            .submit(node, Request::Control(bytes), deadline, done);
     }
 
     fn take_states(self: &Arc<Self>, states: Vec<GossipState>) {

@@ -53,6 +53,7 @@ fn bytes(text: &'static str) -> Bytes {
 pub(super) fn hello() -> Hello {
     Hello {
         cluster_name: "shop".to_owned(),
+        is_large: false,
         token: None,
         versions: VersionRange { least: 1, most: 2 },
         role: Role::Member,

@@ -142,7 +142,7 @@ async fn a_closed_connection_still_sends_what_was_queued() {
         head: b"head",
         tail: &tail,
     };
-    super::super::connection::send_hello(&*dialed.sender, &hello(), crate::HELLO_BYTES).unwrap();
+    super::super::connection::send_hello(&*dialed.sender, &hello()).unwrap();
     (0..5).for_each(|id| dialed.sender.send(frame(id)).unwrap());
     dialed.sender.close();
     assert_eq!(
@@ -171,7 +171,7 @@ async fn queued_answers_are_charged_until_the_client_has_read_them() {
     let mut client = client.unwrap();
     let accepted = accepted.unwrap().proving.await.unwrap();
     accepted.sender.charge_to(&quota);
-    super::super::connection::send_hello(&*accepted.sender, &hello(), crate::HELLO_BYTES).unwrap();
+    super::super::connection::send_hello(&*accepted.sender, &hello()).unwrap();
     let kind = crate::Kind::ControlResponse;
     let tail = Bytes::from(vec![9; 1_000]);
     // More than the sockets buffer.

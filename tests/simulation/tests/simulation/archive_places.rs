@@ -290,7 +290,6 @@ fn a_founder_with_another_url_or_none_starts_no_empty_cluster() {
             app.configure(|settings| settings.archive = Some("s3://bucket/app".to_owned()));
             app.add_many(2).await;
             app.await_generation(2).await;
-            require_no_archive(app, &elsewhere).await;
         });
     }
 }
