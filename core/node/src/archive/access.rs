@@ -1,6 +1,8 @@
 //! Each member tries the bucket now and then. Otherwise it would only learn in its close that it cannot write, or
 //! that the URL leads it to another place than the others.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,10 +11,11 @@ use super::head::HeadWriter;
 use super::requests::ask_member;
 use crate::NodeCore;
 use crate::life::marks;
-use ringkeep_archive::Head;
+use ringkeep_archive::{Archive, Head};
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
+use ringkeep_peers::TopologySource;
 use ringkeep_ring::{ArchiveEdition, majority};
 use ringkeep_wire::control::{FindArchive, FoundArchive, Kind};
 
@@ -33,8 +36,22 @@ pub(super) fn expect_archive(core: &NodeCore, edition: ArchiveEdition) {
     }
 }
 
+/// The last head, if it is that of another cluster, and this one is not about to load it.
+pub(super) fn foreign_head(core: &NodeCore, archive: &Archive) -> Option<Arc<Head>> {
+    let topology = core.topology.current().filter(|known| !known.opening)?;
+    let head = archive.known_head()?;
+    (head.roster.cluster != topology.cluster).then_some(head)
+}
+
+/// The archive with the latest writes that other members find at this node's URL.
+pub(super) fn latest(answers: &[Option<FoundArchive>]) -> Option<ArchiveEdition> {
+    let at_url = answers.iter().flatten().filter(|found| found.has_url);
+    let editions = at_url.filter_map(|found| found.edition);
+    editions.max_by_key(|edition| edition.strong_ms)
+}
+
 /// Says what this node finds at its URL, and never what it has only heard.
-pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArchive> {
+pub(super) async fn find_archive(core: &NodeCore, find: &FindArchive) -> Result<FoundArchive> {
     let status = &core.archive_status;
     let Some(archive) = status.archive() else {
         return Ok(FoundArchive {
@@ -47,9 +64,14 @@ pub(super) async fn find_archive(core: &NodeCore, url: &str) -> Result<FoundArch
         .deadline(FRESH_READ_TIME)
         .limit(archive.read_head())
         .await;
+    let is_foreign = foreign_head(core, archive).is_some();
+    let edition = archive.found()?.filter(|_| !is_foreign);
+    if find.edition.is_some() && find.edition != edition {
+        status.has_met_dissent.store(true, Ordering::Relaxed);
+    }
     Ok(FoundArchive {
-        edition: archive.found()?,
-        has_url: status.has_url(url),
+        edition,
+        has_url: status.has_url(&find.url),
     })
 }
 
@@ -81,10 +103,9 @@ impl HeadWriter {
                 answers.push(answer);
             }
         }
-        let at_url = answers.iter().flatten().filter(|found| found.has_url);
-        let editions = at_url.filter_map(|found| found.edition);
-        if let Some(latest) = editions.max_by_key(|edition| edition.strong_ms) {
-            expect_archive(core, latest);
+        if let Some(latest) = latest(&answers) {
+            // That member may be the misplaced one, and its time would outlive it.
+            expect_archive(core, latest.without_time());
         }
         Ok(answers)
     }
@@ -95,7 +116,9 @@ impl HeadWriter {
         let answers = self.expect_what_others_find().await?;
         let own = head.map(Head::edition);
         let mut editions = answers.iter().flatten().filter_map(|found| found.edition);
+        let has_met_dissent = &self.core.archive_status.has_met_dissent;
         if let Some(other) = editions.find(|other| Some(*other) != own) {
+            has_met_dissent.store(true, Ordering::Relaxed);
             let text = format!(
                 "the founders find different archives. This node finds {}, and another founder {}: give all members the \
                 same URL, and the same volume or endpoint",
@@ -105,6 +128,11 @@ impl HeadWriter {
             return Err(Error::new(ErrorKind::Io, text));
         }
         let confirmations = 1 + answers.iter().flatten().count();
+        let founders = self.topology()?.members.len();
+        if has_met_dissent.load(Ordering::Relaxed) && confirmations < majority(founders) {
+            let text = "the founders have found different archives, and most no longer answer: start them again";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         if own.is_none() && confirmations < majority(1 + answers.len()) {
             let text = "this node finds no archive, but most founders have not confirmed that: check their access to it";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
@@ -112,12 +140,15 @@ impl HeadWriter {
         Ok(())
     }
 
-    /// Asks until a member answers or is down. A founder may not know yet that it is one.
+    /// Asks until a member answers or is down. A founder that does not know yet that it is one can seem to be down.
     async fn ask_for_archive(&self, node: NodeNumber, deadline: Deadline) -> Option<FoundArchive> {
         let core = &self.core;
-        let url = core.settings.archive.clone()?;
-        while !core.peers.is_down(node) {
-            let request = Kind::FindArchive(FindArchive { url: url.clone() });
+        let find = FindArchive {
+            url: core.settings.archive.clone()?,
+            edition: self.archive.found().unwrap_or_default(),
+        };
+        while core.topology.is_opening() || !core.peers.is_down(node) {
+            let request = Kind::FindArchive(find.clone());
             if let Ok(Kind::FoundArchive(found)) = ask_member(core, node, request, deadline).await {
                 return Some(found);
             }
@@ -162,7 +193,7 @@ impl HeadWriter {
     async fn try_read(&self) -> Result<()> {
         self.archive.check_place().await?;
         // A copy that another cluster has loaded keeps up with this one's time.
-        match self.foreign_head() {
+        match foreign_head(&self.core, &self.archive) {
             Some(head) => self.check_own(&head),
             None => Ok(()),
         }

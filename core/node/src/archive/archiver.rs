@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{try_join, try_join3};
 use tokio::time::Instant;
 
+use super::access::{foreign_head, latest};
 use super::head::HeadWriter;
 use super::poll::Trust;
 use super::power::spread_power_failures;
@@ -230,7 +231,7 @@ impl Archiver {
         let (activity, load_failure) = self.core.archive_status.own_load();
         let watches_head = self.core.life.look(Life::watches_head);
         let cannot_read = self.core.life.look(Life::is_cut_off);
-        let is_misplaced = self.writer.foreign_head().is_some();
+        let is_foreign = foreign_head(&self.core, &self.writer.archive).is_some();
         let would_recover = self.core.life.look(Life::would_recover);
         let doubt = self.doubt();
         let silence = self.writer.archive.silence();
@@ -246,7 +247,12 @@ impl Archiver {
             let is_doubted = doubt.is_some()
                 || progress.failures.contains_key(&Duty::Scrub)
                 || progress.failures.contains_key(&Duty::Damage);
-            let is_cut_off = cannot_read || cannot_write || is_misplaced;
+            let cannot_open = progress
+                .failures
+                .get(&Duty::Ownership)
+                .filter(is_reported)
+                .is_some_and(|(error, _)| error.kind() == ErrorKind::Io);
+            let is_cut_off = cannot_read || cannot_write || cannot_open || is_foreign;
             let edition = match self.writer.archive.found() {
                 Ok(Some(found)) if progress.has_opened && !is_cut_off => Some(found),
                 // A time that members only pass on to each other could never be corrected.
@@ -332,11 +338,17 @@ impl Archiver {
     async fn open(&self) -> Result<()> {
         // After a restart, only the other members know how far the archive reaches.
         let expected = self.writer.archive.expected();
-        if expected.is_some_and(|edition| edition.strong_ms.is_none()) {
-            self.writer.expect_what_others_find().await?;
-        }
+        let answers = if expected.is_some_and(|edition| edition.strong_ms.is_none()) {
+            self.writer.expect_what_others_find().await?
+        } else {
+            Vec::new()
+        };
         let rewinds = self.writer.archive.rewinds();
         let head = self.writer.read_or_create().await?;
+        if latest(&answers).is_some_and(|other| head.edition().is_behind(other)) {
+            let text = "other members find later writes at this URL: give all members the same volume or endpoint";
+            return Err(Error::new(ErrorKind::Io, text));
+        }
         let is_own = head.roster.cluster == self.writer.topology()?.cluster;
         if is_own && self.writer.check_directory(&head).is_err() {
             // One old directory does no harm in a cluster that has gone on.

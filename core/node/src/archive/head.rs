@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::access::expect_archive;
+use super::access::{expect_archive, foreign_head};
 use crate::NodeCore;
 use crate::notice;
 use ringkeep_archive::{Archive, Head, Mark, Writer};
@@ -96,17 +96,10 @@ impl HeadWriter {
             Some(head) => head,
             None => self.create().await?,
         };
-        if self.foreign_head().is_none() {
+        if foreign_head(&self.core, &self.archive).is_none() {
             expect_archive(&self.core, head.edition().without_time());
         }
         Ok(head)
-    }
-
-    /// The last head, if it is that of another cluster, and this one is not about to load it.
-    pub(super) fn foreign_head(&self) -> Option<Arc<Head>> {
-        let topology = self.topology().ok().filter(|known| !known.opening)?;
-        let head = self.archive.known_head()?;
-        (head.roster.cluster != topology.cluster).then_some(head)
     }
 
     async fn create(&self) -> Result<Arc<Head>> {

@@ -79,7 +79,7 @@ pub(crate) async fn answer_archive(
             core,
             core.archive_status.demand(),
         ))),
-        Kind::FindArchive(find) => find_archive(core, &find.url).await.map(Kind::FoundArchive),
+        Kind::FindArchive(find) => find_archive(core, &find).await.map(Kind::FoundArchive),
         Kind::AskWatermark(ask) => {
             let unix_ms = if ask.raises {
                 raise_watermark(core, ask.created_ms).await?

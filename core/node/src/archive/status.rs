@@ -2,6 +2,7 @@
 //! of a new cluster come from it.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -87,6 +88,8 @@ pub(crate) struct ArchiveStatus {
     /// The watermarks that this node has last raised, for the head.
     pub(super) watermarks: Mutex<Watermarks>,
     pub(super) power_failures: Mutex<Ages>,
+    /// Whether another member has found a different archive. Only a founder acts on that.
+    pub(super) has_met_dissent: AtomicBool,
     /// Lasts until a later pass has succeeded, whatever else fails meanwhile.
     refusal: Mutex<Option<Refusal>>,
 }
@@ -128,6 +131,7 @@ impl ArchiveStatus {
             demands: Watched::new(0),
             watermarks: Mutex::default(),
             power_failures: Mutex::default(),
+            has_met_dissent: AtomicBool::new(false),
             refusal: Mutex::default(),
         })
     }
@@ -381,6 +385,11 @@ impl ArchiveStatus {
 
     /// The error for an operation on a cluster that has not loaded its archive yet.
     pub(crate) fn load_obstacle(&self) -> Error {
+        if self.current().is_none() {
+            let text = "the cluster has not loaded its archive: another member had the setting archive, but this node lacks it. \
+                Give it to all members, or start all without it on empty directories";
+            return Error::new(ErrorKind::QuorumUnavailable, text);
+        }
         let news = self.heard.get().news;
         let (own_activity, own_failure) = self.own_load();
         let read_failure = self.load.lock().read_failure.clone();

@@ -117,6 +117,8 @@ messages! {
     pub struct FindArchive {
         /// The sender's setting `archive`.
         url: String,
+        /// What the sender has found there.
+        edition: Option<ArchiveEdition>,
     }
 
     /// What a member finds at its own URL.

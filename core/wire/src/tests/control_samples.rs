@@ -667,6 +667,7 @@ fn archive() -> Samples {
             "find_archive",
             Kind::FindArchive(control::FindArchive {
                 url: "s3://bucket/app".to_owned(),
+                edition,
             }),
         ),
         (

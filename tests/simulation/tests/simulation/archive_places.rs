@@ -260,6 +260,48 @@ fn a_new_cluster_loads_nothing_while_one_founder_finds_an_old_copy() {
 }
 
 #[test]
+fn a_founder_with_later_writes_loads_nothing_alone_and_stops_nobody_once_it_has_gone() {
+    for at in 0..3 {
+        Deployment::run_archived(1, 3, keep_disks, async |app| {
+            app.stop(&app.running()).await;
+            app.lose(&[0, 1, 2]);
+            let clone = copy_of_archive(app);
+            let used_since =
+                |head: &mut Head| head.strong_ms = head.strong_ms.map(|time_ms| time_ms + 500);
+            app.change_head_in(&clone, &used_since).await;
+            found_with_one_misplaced(app, at, &clone).await;
+            let mut others = app.running();
+            let misplaced = others.remove(at);
+            expect_unready(app, misplaced, "different archives").await;
+
+            others.iter().for_each(|other| app.kill(*other));
+            expect_unready(app, misplaced, "different archives").await;
+            for other in &others {
+                app.start(*other).await;
+            }
+            expect_unready(app, others[0], "different archives").await;
+            app.kill(misplaced);
+            app.await_generation(2).await;
+        });
+    }
+}
+
+#[test]
+fn members_without_an_archive_say_why_they_wait_for_a_founder_that_had_one() {
+    Deployment::run(1, use_archive, async |app| {
+        let first = app.create();
+        app.cut_off_bucket(first, true);
+        app.start(first).await;
+        app.configure(|settings| settings.archive = None);
+        app.add_many(2).await;
+        app.env.sleep(SECOND * 10).await;
+        app.lose(&[first]);
+        app.add().await;
+        expect_unready(app, 1, "this node lacks it").await;
+    });
+}
+
+#[test]
 fn the_only_voter_of_two_founders_asks_the_other_one() {
     for misplaced in 0..2 {
         with_three(async |app| {
