@@ -168,6 +168,13 @@ impl Archive {
         known.as_ref().map(|stored| Arc::clone(&stored.head))
     }
 
+    /// The time since the known head was read or written.
+    #[must_use]
+    pub fn head_age(&self) -> Option<Duration> {
+        let seen = self.known.lock().as_ref()?.seen;
+        Some(self.requests.env.now().saturating_duration_since(seen))
+    }
+
     /// How often a head was older than the one before it, because the objects were put back to an earlier state.
     #[must_use]
     pub fn rewinds(&self) -> u64 {

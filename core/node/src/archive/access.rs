@@ -26,6 +26,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long the members have to say what they find, and how long each tries to read the head for that.
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 const FRESH_READ_TIME: Duration = Duration::from_secs(1);
+/// A head that was read earlier may have been replaced since.
+const FINDING_AGE_MAX: Duration = Duration::from_secs(10);
 const FIND_PAUSE: Duration = Duration::from_millis(50);
 
 /// Notes that the cluster has an archive at this node's URL, also for the next process.
@@ -66,6 +68,10 @@ pub(super) async fn find_archive(core: &NodeCore, find: &FindArchive) -> Result<
         .await;
     let is_foreign = foreign_head(core, archive).is_some();
     let edition = archive.found()?.filter(|_| !is_foreign);
+    if edition.is_some() && archive.head_age() > Some(FINDING_AGE_MAX) {
+        let text = "this node cannot read the head now";
+        return Err(Error::new(ErrorKind::Timeout, text));
+    }
     if find.edition.is_some() && find.edition != edition {
         status.has_met_dissent.store(true, Ordering::Relaxed);
     }
@@ -88,7 +94,7 @@ fn describe(edition: ArchiveEdition) -> String {
 
 impl HeadWriter {
     /// Asks the other members what they find, because no archiver may have told this one yet. Has an entry for each that
-    /// is not down, with its answer if that has come in time.
+    /// may run, with its answer if that has come in time.
     pub(super) async fn expect_what_others_find(&self) -> Result<Vec<Option<FoundArchive>>> {
         let core = &self.core;
         let mut others = Vec::from_iter(self.topology()?.members.keys().copied());
@@ -99,7 +105,9 @@ impl HeadWriter {
         let mut answers = Vec::new();
         for (node, reply) in others.into_iter().zip(replies) {
             let answer = reply.ok().flatten();
-            if answer.is_some() || !core.peers.is_down(node) {
+            // A founder that has died before its first gossip has no address, and never counts as down.
+            let may_run = core.peers.address(node).is_some() && !core.peers.is_down(node);
+            if answer.is_some() || may_run {
                 answers.push(answer);
             }
         }

@@ -224,6 +224,32 @@ fn a_member_reports_a_copy_that_another_cluster_writes() {
 }
 
 #[test]
+fn a_member_reports_a_copy_from_the_time_of_the_first_upload() {
+    with_three(async |app| {
+        let copy = copy_of_archive(app);
+        let incomplete = |head: &mut Head| head.strong_ms = None;
+        app.change_head_in(&copy, &incomplete).await;
+        add_misplaced(app, &copy).await;
+        app.env.sleep(SECOND * 40).await;
+        require_note(app, 0, "an old copy").await;
+    });
+}
+
+#[test]
+fn a_founder_that_has_lost_the_bucket_does_not_insist_on_its_last_head() {
+    with_three(async |app| {
+        app.lose(&app.running());
+        app.add_many(3).await;
+        app.env.sleep(SECOND * 3).await;
+        app.cut_off_bucket(5, true);
+        let last_upload =
+            |head: &mut Head| head.strong_ms = head.strong_ms.map(|time_ms| time_ms + 1);
+        app.change_head(&last_upload).await;
+        app.ready(3).await;
+    });
+}
+
+#[test]
 fn clocks_that_were_corrected_do_not_make_the_archive_an_old_copy() {
     with_three(async |app| {
         app.stop(&app.running()).await;
