@@ -135,7 +135,7 @@ impl Archive {
         self.place.lock().expected()
     }
 
-    /// What the last read or write of the head has found.
+    /// The archive that the last read or write of the head has found.
     ///
     /// # Errors
     /// `Timeout` if none has ended yet.

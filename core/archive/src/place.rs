@@ -4,7 +4,7 @@
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_ring::ArchiveEdition;
 
-/// What the last read or write of a process has found at its URL.
+/// The result of a process's last read or write of the head.
 #[derive(Clone, Copy, Default, Debug)]
 enum Finding {
     #[default]
@@ -56,7 +56,7 @@ impl PlaceEvidence {
         };
     }
 
-    /// What this process has found itself. Fails before its first read has ended.
+    /// This process's own finding. Fails before its first read has ended.
     pub(crate) fn found(&self) -> Result<Option<ArchiveEdition>> {
         match self.finding {
             Finding::Unread => Err(Error::new(ErrorKind::Timeout, "the head is still unread")),

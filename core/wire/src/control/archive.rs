@@ -117,11 +117,11 @@ messages! {
     pub struct FindArchive {
         /// The sender's setting `archive`.
         url: String,
-        /// What the sender has found there.
+        /// The archive that the sender has found there.
         edition: Option<ArchiveEdition>,
     }
 
-    /// What a member finds at its own URL.
+    /// The archive that a member finds at its own URL.
     pub struct FoundArchive {
         /// `None` if there is no archive, or if the member lacks the setting.
         edition: Option<ArchiveEdition>,
