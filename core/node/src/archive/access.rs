@@ -81,6 +81,17 @@ pub(super) async fn find_archive(core: &NodeCore, find: &FindArchive) -> Result<
     })
 }
 
+/// Shows whether a founder runs. One that has died before its first gossip never counts as down.
+fn is_connected(core: &NodeCore, node: NodeNumber) -> bool {
+    let (Some(topology), Some(address)) = (core.topology.current(), core.peers.address(node))
+    else {
+        return false;
+    };
+    let hello = core.peers.pool().hello(&address);
+    let speaker = hello.and_then(|hello| topology.member_with_id(&hello.id));
+    speaker.is_some_and(|member| member.number == node)
+}
+
 fn describe(edition: ArchiveEdition) -> String {
     let created = rfc3339(edition.created_ms);
     match edition.strong_ms {
@@ -94,7 +105,7 @@ fn describe(edition: ArchiveEdition) -> String {
 
 impl HeadWriter {
     /// Asks the other members what they find, because no archiver may have told this one yet. Has an entry for each that
-    /// may run, with its answer if that has come in time.
+    /// runs, with its answer if that has come in time.
     pub(super) async fn expect_what_others_find(&self) -> Result<Vec<Option<FoundArchive>>> {
         let core = &self.core;
         let mut others = Vec::from_iter(self.topology()?.members.keys().copied());
@@ -105,9 +116,7 @@ impl HeadWriter {
         let mut answers = Vec::new();
         for (node, reply) in others.into_iter().zip(replies) {
             let answer = reply.ok().flatten();
-            // A founder that has died before its first gossip has no address, and never counts as down.
-            let may_run = core.peers.address(node).is_some() && !core.peers.is_down(node);
-            if answer.is_some() || may_run {
+            if answer.is_some() || is_connected(core, node) {
                 answers.push(answer);
             }
         }

@@ -388,7 +388,12 @@ fn a_first_start_outlasts_the_replacement_of_two_founders() {
             }
             founders.retain(|founder| *founder != survivor);
             app.lose(&founders);
-            app.add_many(2).await;
+            app.env.sleep(SECOND / 10).await;
+            // Their replacements answer at the same addresses.
+            for founder in founders {
+                app.wipe(founder);
+                app.start(founder).await;
+            }
             app.all_ready().await;
         });
     }
