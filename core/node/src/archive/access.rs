@@ -66,8 +66,10 @@ pub(super) async fn find_archive(core: &NodeCore, find: &FindArchive) -> Result<
         .deadline(FRESH_READ_TIME)
         .limit(archive.read_head())
         .await;
-    let is_foreign = foreign_head(core, archive).is_some();
-    let edition = archive.found()?.filter(|_| !is_foreign);
+    let edition = match foreign_head(core, archive) {
+        Some(_) => None,
+        None => archive.found()?,
+    };
     if edition.is_some() && archive.head_age() > Some(FINDING_AGE_MAX) {
         let text = "this node cannot read the head now";
         return Err(Error::new(ErrorKind::Timeout, text));

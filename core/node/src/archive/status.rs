@@ -88,7 +88,7 @@ pub(crate) struct ArchiveStatus {
     /// The watermarks that this node has last raised, for the head.
     pub(super) watermarks: Mutex<Watermarks>,
     pub(super) power_failures: Mutex<Ages>,
-    /// Whether another member has found a different archive. Only a founder acts on that.
+    /// Whether another member has ever found a different archive. A founder then loads one only if most founders answer.
     pub(super) has_met_dissent: AtomicBool,
     /// Lasts until a later pass has succeeded, whatever else fails meanwhile.
     refusal: Mutex<Option<Refusal>>,
