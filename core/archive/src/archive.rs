@@ -156,8 +156,18 @@ impl Archive {
     pub fn check_place(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let place = *self.place.lock();
+            place.check_same(self.read_edition().await?)
+        })
+    }
+
+    /// Reads which archive the URL leads to, whichever is expected there.
+    ///
+    /// # Errors
+    /// `Unauthorized` for a wrong secret, `Corruption`, `VersionMismatch`, and errors of `Objects`.
+    pub fn read_edition(&self) -> BoxFuture<'_, Result<Option<ArchiveEdition>>> {
+        Box::pin(async move {
             let head = self.find_head().await?;
-            place.check_same(head.as_deref().map(Head::edition))
+            Ok(head.as_deref().map(Head::edition))
         })
     }
 

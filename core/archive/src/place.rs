@@ -91,8 +91,7 @@ impl PlaceEvidence {
         match read {
             None => Err(misplaced("nothing")),
             Some(read) if read.created_ms != expected.created_ms => Err(misplaced("another one")),
-            // A copy from the time of the first upload has no time at all.
-            Some(read) if read.strong_ms < expected.strong_ms => Err(misplaced("an old copy")),
+            Some(read) if !read.includes(expected) => Err(misplaced("an old copy")),
             Some(_) => Ok(()),
         }
     }

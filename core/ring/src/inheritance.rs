@@ -32,6 +32,12 @@ impl ArchiveEdition {
         }
     }
 
+    /// Whether this is the same archive, and has all writes of the other one. Without a time, it may lack any.
+    #[must_use]
+    pub fn includes(self, other: Self) -> bool {
+        self.created_ms == other.created_ms && self.strong_ms >= other.strong_ms
+    }
+
     /// Whether the other one is the same archive with later writes.
     #[must_use]
     pub fn is_behind(self, other: Self) -> bool {

@@ -27,7 +27,7 @@ pub use agreement::{
     TopologyReply,
 };
 pub use archive::{
-    ArchiveMarks, ArchiveNews, ArchiveTicket, AskWatermark, FetchChanges, FindArchive,
+    ArchiveMarks, ArchiveNews, ArchiveTicket, AskWatermark, FetchChanges, FindArchive, FindUpload,
     FoundArchive, HurryArchive, POWER_FAILURES_MAX, PollArchive, PolledArchive, PowerFailures,
     Watermark,
 };
@@ -116,6 +116,7 @@ kinds! {
     45 => LossReply(LossReply),
     46 => FindArchive(FindArchive),
     47 => FoundArchive(FoundArchive),
+    48 => FindUpload(FindUpload),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::archiver::is_damage;
+use super::arrival::check_own_head;
 use super::head::HeadWriter;
 use super::status::is_permanent;
 use super::upload::{Upload, overtaken};
@@ -16,8 +17,8 @@ use ringkeep_archive::Head;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result};
 use ringkeep_life::Phase;
-use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::{ArchiveEdition, Kind};
 
 /// An ephemeral member gives up its handover this long before its deadline, to upload its replicas.
 pub(crate) const CLOSING_TIME: Duration = Duration::from_secs(5);
@@ -45,6 +46,8 @@ const READ_BACK_TIME_MIN: Duration = Duration::from_secs(7);
 const READ_BACK_PAUSE: Duration = Duration::from_millis(250);
 /// The last member to close merges this many bytes, or twice as many as its process has downloaded.
 const MERGED_BYTES: u64 = 64 << 20;
+/// A member that has left uploads nothing, so it waits no longer than this for the head.
+const LAST_READ_TIME: Duration = Duration::from_secs(2);
 /// Pauses after a failure. Members that close together overtake each other.
 const BACKOFF: Backoff = Backoff::from_ms(10, 500);
 
@@ -60,6 +63,10 @@ pub(crate) async fn archive_at_close(core: &Arc<NodeCore>, deadline: Deadline) -
     if phase == Phase::Left && core.departures.ends_archive() {
         // If this fails, the archive only looks as if its cluster had been killed.
         let _released = deadline.limit(release(&writer)).await;
+    }
+    let upload_of_other = core.archive_status.upload_of_other(core.topology.number());
+    if phase == Phase::Left {
+        return check_successors(&writer, upload_of_other, deadline).await;
     }
     if core.serving.get().is_none() || !(phase.is_member() || phase == Phase::Yielding) {
         return Ok(());
@@ -115,6 +122,10 @@ pub(crate) async fn archive_at_close(core: &Arc<NodeCore>, deadline: Deadline) -
     if !head.as_ref().is_some_and(|head| head.is_complete()) {
         defect = defect.or(mismatch);
     }
+    if defect.is_none() {
+        let found = head.as_deref().map(Head::edition);
+        defect = check_own_head(found, upload_of_other).err();
+    }
     if defect.is_none() && head.is_some_and(|head| head.is_suspect) {
         let text = "the last recovery could not use the archive: check it with \"ringkeep archive verify\"";
         defect = Some(Error::corrupt(text));
@@ -133,6 +144,23 @@ pub(crate) async fn archive_at_close(core: &Arc<NodeCore>, deadline: Deadline) -
     );
     notice::error(&text);
     Err(Error::new(error.kind(), text))
+}
+
+/// Checks that the members which have taken over this one's replicas write the archive that it finds. Once it has gone,
+/// nobody may be left to notice a difference.
+async fn check_successors(
+    writer: &HeadWriter,
+    upload: Option<ArchiveEdition>,
+    deadline: Deadline,
+) -> Result<()> {
+    if upload.is_none() {
+        return Ok(());
+    }
+    let limit = deadline.min(writer.core.env.deadline(LAST_READ_TIME));
+    let Ok(Ok(found)) = limit.limit(writer.archive.read_edition()).await else {
+        return Ok(());
+    };
+    check_own_head(found, upload).inspect_err(|error| notice::error(error.message()))
 }
 
 /// Stops serving, and uploads this member's replicas for the new node that claims its place.

@@ -3,12 +3,14 @@
 //! - `Archiver` runs on one member at a time. In each `pass`, it polls all members and uploads what has changed in
 //!   `strong` and `eventual` shards.
 //! - `closing` uploads the replicas of a member that ends, and `access` checks earlier that it can.
+//! - `arrival` checks that the other members find the uploads, before a wait or a close succeeds.
 //! - `recovery` declares members dead, and `restore` loads their shards. For a new cluster, these are all.
 //! - `watermark` refuses directories from old disk images, and `power` remembers power failures.
 //! - All of them change the head through `HeadWriter`. `ArchiveStatus` has what every member knows.
 
 mod access;
 mod archiver;
+mod arrival;
 mod closing;
 mod disks;
 mod eventual;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access::{expect_archive, find_archive};
+use super::arrival::{check_members_find, find_upload};
 use super::power::{has_lost_power, learn_power_failures, power_failures};
 use super::status::{ArchiveStatus, Heard, is_permanent};
 use super::watermark::{raise_watermark, watermark};
@@ -22,6 +23,8 @@ use ringkeep_wire::{Request, Response, check_record};
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 /// A wait ends after this time, because its caller may have gone. One that is still there begins another.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+/// A wait fails once members have missed this many uploads. One may have been lost with a damaged or deleted archive.
+const MISSES_MAX: u32 = 3;
 
 /// Sends a request about the archive to a member, which may be this node.
 pub(super) fn ask_member(
@@ -80,6 +83,7 @@ pub(crate) async fn answer_archive(
             core.archive_status.demand(),
         ))),
         Kind::FindArchive(find) => find_archive(core, &find).await.map(Kind::FoundArchive),
+        Kind::FindUpload(upload) => find_upload(core, &upload).await.map(Kind::FoundArchive),
         Kind::AskWatermark(ask) => {
             let unix_ms = if ask.raises {
                 raise_watermark(core, ask.created_ms).await?
@@ -151,16 +155,44 @@ async fn answer_poll(core: &NodeCore, poll: PollArchive) -> Result<PolledArchive
 ///
 /// # Errors
 /// `InvalidArgument` without an archive, and the failures of the archive that only an operator can end.
-/// `Timeout` after a minute. `ConditionFailed` if a disk may have lost a write of the last `age_ms`.
+/// `Timeout` after a minute. `ConditionFailed` if a disk may have lost a write of the last `age_ms`. `Io` if a member
+/// does not find the uploads at the URL.
 pub(crate) async fn await_archived(
     core: Arc<NodeCore>,
     age_ms: u64,
-    report: impl Fn(String),
+    report: impl Fn(String) + Sync,
 ) -> Result<()> {
     let write_age = (age_ms, core.env.now());
+    let end = core.env.deadline(WAIT_MAX);
+    for attempt in 1.. {
+        let (archiver, news) = await_upload(&core, end, &report).await?;
+        match check_members_find(&core, archiver, &news).await {
+            Ok(()) => break,
+            Err(error) if attempt == MISSES_MAX => return Err(error),
+            Err(error) => report(error.message().to_owned()),
+        }
+        core.env.sleep(ASK_INTERVAL).await;
+    }
+    if let Some(error) = core.archive_status.mismatch() {
+        return Err(error);
+    }
+    if has_lost_power(&core, write_age).await? {
+        return Err(Error::new(
+            ErrorKind::ConditionFailed,
+            "members have lost power since",
+        ));
+    }
+    Ok(())
+}
+
+/// Asks the archiver for a pass. Returns that member, and its news of the end of the pass.
+async fn await_upload(
+    core: &NodeCore,
+    end: Deadline,
+    report: &(impl Fn(String) + Sync),
+) -> Result<(NodeNumber, ArchiveNews)> {
     let status: &ArchiveStatus = &core.archive_status;
     let mut ticket: Option<ArchiveTicket> = None;
-    let end = core.env.deadline(WAIT_MAX);
     loop {
         status.check_exists()?;
         let Heard { news, from, .. } = status.heard.get();
@@ -188,7 +220,7 @@ pub(crate) async fn await_archived(
         {
             let request = Kind::HurryArchive(HurryArchive {});
             if let Ok(Kind::ArchiveTicket(new)) =
-                ask_member(&core, archiver, request, deadline).await
+                ask_member(core, archiver, request, deadline).await
             {
                 ticket = Some(new);
             }
@@ -199,21 +231,14 @@ pub(crate) async fn await_archived(
             ticket.as_ref().is_some_and(is_served)
         };
         let changed = status.heard.wait(|heard| {
-            let is_done = serves(&heard.news);
-            (is_done || heard.from != from).then_some(is_done)
+            let has_changed = serves(&heard.news) || heard.from != from;
+            has_changed.then(|| heard.clone())
         });
-        if deadline.limit(changed).await.unwrap_or(false) {
-            break;
+        if let Ok(heard) = deadline.limit(changed).await
+            && let Some(archiver) = heard.from
+            && serves(&heard.news)
+        {
+            return Ok((archiver, heard.news));
         }
     }
-    if let Some(error) = status.mismatch() {
-        return Err(error);
-    }
-    if has_lost_power(&core, write_age).await? {
-        return Err(Error::new(
-            ErrorKind::ConditionFailed,
-            "members have lost power since",
-        ));
-    }
-    Ok(())
 }

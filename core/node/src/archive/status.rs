@@ -16,6 +16,7 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
 use ringkeep_life::{Life, Reach, Wait};
+use ringkeep_ring::ArchiveEdition;
 use ringkeep_wire::control::ArchiveNews;
 
 /// The longest pause between two news.
@@ -304,6 +305,15 @@ impl ArchiveStatus {
         }
         let text = "this node has archive_caches, but the member that uploads lacks it: give it to all members";
         (self.wants_caches && !heard.news.has_caches).then(|| Error::invalid(text))
+    }
+
+    /// The head that another member has lately written at this node's URL.
+    pub(super) fn upload_of_other(&self, me: Option<NodeNumber>) -> Option<ArchiveEdition> {
+        let heard = self.heard.get();
+        if heard.from == me || self.age(&heard) >= NEWS_LIFETIME {
+            return None;
+        }
+        heard.news.edition.filter(|_| self.has_url(&heard.news.url))
     }
 
     /// Whether the archiver reports any failure.

@@ -89,6 +89,7 @@ pub(super) async fn answer_control(
         | Kind::FetchChanges(_)
         | Kind::ArchiveNews(_)
         | Kind::FindArchive(_)
+        | Kind::FindUpload(_)
         | Kind::AskWatermark(_)
         | Kind::PowerFailures(_)
         | Kind::HurryArchive(_) => {

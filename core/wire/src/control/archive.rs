@@ -121,6 +121,14 @@ messages! {
         edition: Option<ArchiveEdition>,
     }
 
+    /// Asks a member to look for an upload. Answered by a `FoundArchive`, which has it or is from a new read.
+    pub struct FindUpload {
+        /// The archiver's setting `archive`.
+        url: String,
+        /// The archive that it has written there.
+        edition: ArchiveEdition,
+    }
+
     /// The archive that a member finds at its own URL.
     pub struct FoundArchive {
         /// `None` if there is no archive, or if the member lacks the setting.

@@ -671,6 +671,13 @@ fn archive() -> Samples {
             }),
         ),
         (
+            "find_upload",
+            Kind::FindUpload(control::FindUpload {
+                url: "s3://bucket/app".to_owned(),
+                edition: edition.unwrap(),
+            }),
+        ),
+        (
             "found_archive",
             Kind::FoundArchive(control::FoundArchive {
                 edition,

@@ -62,6 +62,25 @@ async fn require_health(app: &Deployment) {
     }
 }
 
+async fn require_missed_uploads(app: &Deployment, replica: u32) {
+    let error = app.node(replica).wait_archived(None).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Io, "{error}");
+    assert!(error.message().contains(MISPLACED), "{error}");
+}
+
+/// Restarts a replica on a copy that lacks nothing so far, as a mirror does. Returns once it has written there.
+async fn move_archiver_to_mirror(app: &Deployment) {
+    app.kill(0);
+    app.env.sleep(SECOND / 10).await;
+    let mirror = copy_of_archive(app);
+    let before = mirror.contents();
+    app.set_bucket(0, &mirror);
+    app.start(0).await;
+    app.ready(0).await;
+    app.env.sleep(SECOND * 15).await;
+    assert_ne!(mirror.contents().get("head"), before.get("head"));
+}
+
 async fn require_no_archive(app: &Deployment, bucket: &MemoryObjects) {
     let is_scratch = |name: &String| name.starts_with("scratch/");
     app.require(
@@ -205,6 +224,59 @@ fn members_report_an_archiver_whose_uploads_no_longer_arrive() {
         app.network.heal_all();
         app.env.sleep(SECOND * 60).await;
         require_note(app, 0, MISPLACED).await;
+    });
+}
+
+#[test]
+fn no_wait_succeeds_while_the_archiver_writes_to_a_mirror() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        // These need long to find out.
+        app.slow_down_bucket(1, SECOND * 3);
+        app.slow_down_bucket(2, SECOND * 3);
+        move_archiver_to_mirror(app).await;
+        for replica in 0..3 {
+            require_missed_uploads(app, replica).await;
+        }
+        app.kill(0);
+        app.env.sleep(SECOND / 10).await;
+        app.set_bucket(0, &app.objects);
+        app.start(0).await;
+        app.ready(0).await;
+        app.node(0).wait_archived(None).await.unwrap();
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_close_reports_an_archiver_that_writes_to_a_mirror() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        move_archiver_to_mirror(app).await;
+        let error = app.node(1).close(Some(GRACE)).await.unwrap_err();
+        assert!(error.message().contains(MISPLACED), "{error}");
+    });
+}
+
+#[test]
+fn a_member_that_leaves_reports_a_successor_that_writes_to_a_mirror() {
+    with_three(async |app| {
+        app.ready(app.add().await).await;
+        move_archiver_to_mirror(app).await;
+        let error = app.node(1).close(Some(GRACE)).await.unwrap_err();
+        assert!(
+            error.message().starts_with("this node does not find"),
+            "{error}"
+        );
+    });
+}
+
+#[test]
+fn a_member_with_a_hanging_link_to_the_bucket_holds_up_no_wait() {
+    with_three(async |app| {
+        app.slow_down_bucket(2, SECOND * 600);
+        for replica in 0..3 {
+            let node = app.node(replica);
+            node.wait_archived(Some(SECOND * 3)).await.unwrap();
+        }
     });
 }
 
@@ -410,7 +482,7 @@ fn a_member_that_finds_the_archive_of_another_cluster_says_so_and_leaves_the_upl
         }
         app.env.sleep(SECOND * 60).await;
         require_note(app, misplaced, "another one").await;
-        app.node(misplaced).wait_archived(None).await.unwrap();
+        require_missed_uploads(app, misplaced).await;
         allow_usual_loss(app).await;
         kill_all_and_restore(app).await;
     });
