@@ -243,6 +243,7 @@ fn no_wait_succeeds_while_the_archiver_writes_to_a_mirror() {
         app.start(0).await;
         app.ready(0).await;
         app.node(0).wait_archived(None).await.unwrap();
+        allow_usual_loss(app).await;
         kill_all_and_restore(app).await;
     });
 }
