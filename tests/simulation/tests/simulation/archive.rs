@@ -53,7 +53,7 @@ pub(crate) async fn allow_usual_loss(app: &Deployment) {
 }
 
 /// Allows only the loss of the writes that are acknowledged after the call of `wait_archived`.
-async fn wait_archived(app: &Deployment, replica: u32) {
+pub(crate) async fn wait_archived(app: &Deployment, replica: u32) {
     let now_ms = app.stopwatch.elapsed_ms();
     let waited = app.node(replica).wait_archived(Some(SECOND * 60)).await;
     app.require(waited.is_ok(), &format!("wait_archived: {waited:?}"))

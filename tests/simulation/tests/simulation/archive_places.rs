@@ -7,7 +7,9 @@ use ringkeep_archive::{Head, MemoryObjects};
 use ringkeep_base::ids::ClusterId;
 use ringkeep_simulation::deployment::{Deployment, GRACE};
 
-use crate::archive::{SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, with_three};
+use crate::archive::{
+    SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, wait_archived, with_three,
+};
 use crate::archive_faults::{expect_unready, require_note, set_down};
 
 const MISPLACED: &str = "the same volume";
@@ -242,8 +244,7 @@ fn no_wait_succeeds_while_the_archiver_writes_to_a_mirror() {
         app.set_bucket(0, &app.objects);
         app.start(0).await;
         app.ready(0).await;
-        app.node(0).wait_archived(None).await.unwrap();
-        allow_usual_loss(app).await;
+        wait_archived(app, 0).await;
         kill_all_and_restore(app).await;
     });
 }
