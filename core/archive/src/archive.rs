@@ -28,6 +28,8 @@ use ringkeep_ring::shard::ShardId;
 /// A change gives up after it has lost this many races. Each of them was won by another writer.
 const SWAPS_MAX: usize = 100;
 const CONFLICT: Backoff = Backoff::from_ms(20, 500);
+/// A head that goes back twice in this time is taken for a mirror of another one.
+const REWIND_MEMORY: Duration = Duration::from_secs(60);
 
 /// A change of the head.
 type Edit<'a> = &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync);
@@ -51,6 +53,8 @@ pub struct Archive {
     known: Mutex<Option<StoredHead>>,
     place: Mutex<PlaceEvidence>,
     rewinds: AtomicU64,
+    /// When the last two reads have ended that found an older head, the earlier one first.
+    rewound: Mutex<[Option<Instant>; 2]>,
     /// The next `Ledger::scrubbed_ms`.
     pub(crate) scrubbed_ms: AtomicU64,
     pub(crate) unreadable: Mutex<Unreadable>,
@@ -74,6 +78,7 @@ impl Archive {
             known: Mutex::new(None),
             place: Mutex::default(),
             rewinds: AtomicU64::new(0),
+            rewound: Mutex::default(),
             scrubbed_ms: AtomicU64::new(0),
             unreadable: Mutex::default(),
             conditions: tokio::sync::Mutex::new(None),
@@ -89,6 +94,7 @@ impl Archive {
             known: Mutex::new(None),
             place: Mutex::default(),
             rewinds: AtomicU64::new(0),
+            rewound: Mutex::default(),
             scrubbed_ms: AtomicU64::new(0),
             unreadable: Mutex::default(),
             conditions: tokio::sync::Mutex::new(None),
@@ -124,7 +130,12 @@ impl Archive {
         Ok(Some(self.fetch_existing().await?.head))
     }
 
-    /// Notes which archive the cluster has at this URL.
+    /// Notes which archive the cluster has at this URL, by the Unix time of its creation in milliseconds.
+    pub fn expect_created(&self, created_ms: u64) {
+        self.place.lock().expect_created(created_ms);
+    }
+
+    /// Notes which archive the cluster has at this URL, and how far that reaches.
     pub fn expect(&self, edition: ArchiveEdition) {
         self.place.lock().expect(edition);
     }
@@ -189,6 +200,20 @@ impl Archive {
     #[must_use]
     pub fn rewinds(&self) -> u64 {
         self.rewinds.load(Ordering::Relaxed)
+    }
+
+    /// Checks that no other program keeps replacing the head with an older one.
+    ///
+    /// # Errors
+    /// `Io` if that has happened twice in the last minute.
+    pub fn check_steady(&self) -> Result<()> {
+        let [second_last, _] = *self.rewound.lock();
+        if second_last.is_some_and(|at| self.requests.env.now() < at + REWIND_MEMORY) {
+            let text = "its head keeps going back to an earlier state, as that of a mirror does: give all members the \
+                same volume or endpoint";
+            return Err(Error::new(ErrorKind::Io, text));
+        }
+        Ok(())
     }
 
     /// Creates the archive with a new data key, unless it exists. Returns the head that it has then.
@@ -482,6 +507,8 @@ impl Archive {
             .is_some_and(|known| known.head.counter > stored.head.counter)
         {
             self.rewinds.fetch_add(1, Ordering::Relaxed);
+            let mut rewound = self.rewound.lock();
+            *rewound = [rewound[1], Some(stored.seen)];
         }
         self.place.lock().note_head(stored.head.edition());
         *known = Some(stored);

@@ -10,8 +10,8 @@ use crate::Head;
 use crate::seal::DataKey;
 use crate::segment::SegmentId;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_ring::BucketSettings;
 use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::{BucketSettings, HeadRevision};
 
 pub(crate) const HOUR_MS: u64 = 3_600_000;
 pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
@@ -160,11 +160,36 @@ impl Head {
 
     /// Whether `attempt` is this head, or one of the last before it.
     pub(crate) fn descends_from(&self, attempt: &Self) -> bool {
+        let token = self.token_of(attempt.counter);
+        token.is_some() && token == attempt.token_of(attempt.counter)
+    }
+
+    /// The token of one of the last writes.
+    fn token_of(&self, counter: u64) -> Option<u64> {
         // Each write adds one token at the front, so the difference of the counters is the index of its token.
-        let distance = self.counter.checked_sub(attempt.counter);
-        let distance = distance.and_then(|distance| usize::try_from(distance).ok());
-        let token = distance.and_then(|distance| self.ledger.tokens.get(distance));
-        token.is_some() && token == attempt.ledger.tokens.first()
+        let distance = self.counter.checked_sub(counter)?;
+        let index = usize::try_from(distance).ok()?;
+        self.ledger.tokens.get(index).copied()
+    }
+
+    /// Identifies the write of this head.
+    #[must_use]
+    pub fn revision(&self) -> HeadRevision {
+        HeadRevision {
+            edition: self.edition(),
+            counter: self.counter,
+            token: self.token_of(self.counter).unwrap_or(0),
+        }
+    }
+
+    /// Whether this head has all that an earlier write has stored. Once its token is forgotten, only the times show that.
+    #[must_use]
+    pub fn includes(&self, earlier: HeadRevision) -> bool {
+        if self.counter < earlier.counter || !self.edition().includes(earlier.edition) {
+            return false;
+        }
+        let token = self.token_of(earlier.counter);
+        token.is_none_or(|token| token == earlier.token)
     }
 
     /// The head as it was at its last point at or before a time. The marks only say which shards count.

@@ -30,14 +30,18 @@ impl PlaceEvidence {
         self.expected
     }
 
-    /// The last report counts, because corrected clocks lower the time. One without a time keeps that of its archive.
-    pub(crate) fn expect(&mut self, mut edition: ArchiveEdition) {
-        if let Some(before) = self.expected
-            && before.created_ms == edition.created_ms
-        {
-            edition.strong_ms = edition.strong_ms.or(before.strong_ms);
-        }
+    /// The last report counts, because corrected clocks lower the time, and damage removes it.
+    pub(crate) fn expect(&mut self, edition: ArchiveEdition) {
         self.expected = Some(edition);
+    }
+
+    /// Keeps the time that is expected of the same archive.
+    pub(crate) fn expect_created(&mut self, created_ms: u64) {
+        let same = self.expected.filter(|known| known.created_ms == created_ms);
+        self.expected = Some(ArchiveEdition {
+            created_ms,
+            strong_ms: same.and_then(|same| same.strong_ms),
+        });
     }
 
     pub(crate) fn note_head(&mut self, found: ArchiveEdition) {

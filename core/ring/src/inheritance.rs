@@ -23,15 +23,6 @@ pub struct ArchiveEdition {
 }
 
 impl ArchiveEdition {
-    /// Says only which archive it is.
-    #[must_use]
-    pub fn without_time(self) -> Self {
-        Self {
-            strong_ms: None,
-            ..self
-        }
-    }
-
     /// Whether this is the same archive, and has all writes of the other one. Without a time, it may lack any.
     #[must_use]
     pub fn includes(self, other: Self) -> bool {
@@ -44,6 +35,17 @@ impl ArchiveEdition {
         let times = self.strong_ms.zip(other.strong_ms);
         self.created_ms == other.created_ms && times.is_some_and(|(own, other)| own < other)
     }
+}
+
+/// Identifies one write of the head of an archive, whatever the clocks show.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HeadRevision {
+    /// The archive after that write.
+    pub edition: ArchiveEdition,
+    /// The number of writes so far.
+    pub counter: u64,
+    /// The random number of that write.
+    pub token: u64,
 }
 
 /// The part of a topology that outlives its cluster.

@@ -37,7 +37,7 @@ mod waiver;
 pub use admin::{AdminOperation, BackupOptions, RestoreId, RestoreOptions, RestoreStep};
 pub use bucket::{BUCKET_DEFAULT, BucketChanges, BucketSettings, Kind, Resolver};
 pub use hash::{partition, token};
-pub use inheritance::{ArchiveEdition, Inheritance};
+pub use inheritance::{ArchiveEdition, HeadRevision, Inheritance};
 pub use learners::Learners;
 pub use level::COPIES_MIN;
 pub use level::{

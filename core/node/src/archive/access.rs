@@ -31,10 +31,10 @@ const FINDING_AGE_MAX: Duration = Duration::from_secs(10);
 const FIND_PAUSE: Duration = Duration::from_millis(50);
 
 /// Notes that the cluster has an archive at this node's URL, also for the next process.
-pub(super) fn expect_archive(core: &NodeCore, edition: ArchiveEdition) {
+pub(super) fn expect_archive(core: &NodeCore, created_ms: u64) {
     if let (Some(archive), Some(url)) = (core.archive_status.archive(), &core.settings.archive) {
-        archive.expect(edition);
-        marks::set_archive(core.engine.as_ref(), url, edition.created_ms);
+        archive.expect_created(created_ms);
+        marks::set_archive(core.engine.as_ref(), url, created_ms);
     }
 }
 
@@ -124,7 +124,7 @@ impl HeadWriter {
         }
         if let Some(latest) = latest(&answers) {
             // That member may be the misplaced one, and its time would outlive it.
-            expect_archive(core, latest.without_time());
+            expect_archive(core, latest.created_ms);
         }
         Ok(answers)
     }

@@ -23,8 +23,8 @@ use ringkeep_base::watched::Watched;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result, Settings};
 use ringkeep_life::{Life, Reach};
 use ringkeep_peers::TopologySource;
+use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
-use ringkeep_ring::{ArchiveEdition, Kind};
 use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, ArchiveNews};
 
@@ -234,7 +234,12 @@ impl Archiver {
         let is_foreign = foreign_head(&self.core, &self.writer.archive).is_some();
         let would_recover = self.core.life.look(Life::would_recover);
         let doubt = self.doubt();
-        let silence = self.writer.archive.silence();
+        let archive = &self.writer.archive;
+        let silence = archive.silence();
+        let rewinds = archive.rewinds();
+        let created_ms = archive.expected().map(|expected| expected.created_ms);
+        let found = archive.found().unwrap_or_default();
+        let head = found.and_then(|_| archive.known_head());
         self.progress.look(|progress| {
             let failure = progress.failures.get(&Duty::Damage);
             let failure = failure.or_else(|| progress.failures.values().find(is_reported));
@@ -245,6 +250,7 @@ impl Archiver {
                 .filter(is_reported)
                 .is_some();
             let is_doubted = doubt.is_some()
+                || progress.rewinds != rewinds
                 || progress.failures.contains_key(&Duty::Scrub)
                 || progress.failures.contains_key(&Duty::Damage);
             let cannot_open = progress
@@ -253,15 +259,7 @@ impl Archiver {
                 .filter(is_reported)
                 .is_some_and(|(error, _)| error.kind() == ErrorKind::Io);
             let is_cut_off = cannot_read || cannot_write || cannot_open || is_foreign;
-            let edition = match self.writer.archive.found() {
-                Ok(Some(found)) if progress.has_opened && !is_cut_off => Some(found),
-                // A time that members only pass on to each other could never be corrected.
-                _ => self
-                    .writer
-                    .archive
-                    .expected()
-                    .map(ArchiveEdition::without_time),
-            };
+            let own_head = head.filter(|_| progress.has_opened && !is_cut_off);
             ArchiveNews {
                 nonce: self.core.identity.nonce,
                 strong_ms: progress.strong.time_ms,
@@ -273,7 +271,8 @@ impl Archiver {
                 is_cut_off,
                 would_recover,
                 url: self.core.settings.archive.clone().unwrap_or_default(),
-                edition,
+                created_ms,
+                revision: own_head.map(|head| head.revision()),
                 has_caches: self.core.settings.archive_caches,
             }
         })
@@ -281,6 +280,9 @@ impl Archiver {
 
     /// The reason why the archive must not count as sound yet.
     fn doubt(&self) -> Option<Error> {
+        if let Err(error) = self.writer.archive.check_steady() {
+            return Some(error);
+        }
         let head = self.writer.archive.known_head()?;
         let text = "the last recovery could not use it, so it is being checked";
         head.is_suspect

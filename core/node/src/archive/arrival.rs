@@ -9,92 +9,106 @@ use futures_util::stream::FuturesUnordered;
 use super::access::foreign_head;
 use super::requests::ask_member;
 use crate::NodeCore;
+use ringkeep_archive::Archive;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
-use ringkeep_peers::current;
-use ringkeep_ring::{ArchiveEdition, majority};
-use ringkeep_wire::control::{ArchiveNews, FindUpload, FoundArchive, Kind};
+use ringkeep_peers::{TopologySource, current};
+use ringkeep_ring::{ArchiveEdition, HeadRevision, majority};
+use ringkeep_wire::control::{FindUpload, FoundUpload, Kind};
 
-/// How long the members have to read the head, and how much longer once most have found the upload.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the other members have once most have found an upload.
 const STRAGGLER_TIME: Duration = Duration::from_secs(1);
+/// How long a request waits for the read of another one. Its sender then asks again.
+const QUEUE_TIME: Duration = Duration::from_secs(1);
+const ASK_PAUSE: Duration = Duration::from_millis(250);
 
-/// Says what this node finds at its URL now. It reads the head unless the known one has the upload.
-pub(super) async fn find_upload(core: &NodeCore, upload: &FindUpload) -> Result<FoundArchive> {
+/// Looks for an upload at this node's URL. Concurrent requests share a read of the head, if that has their uploads.
+pub(super) async fn find_upload(core: &NodeCore, upload: &FindUpload) -> Result<FoundUpload> {
     let status = &core.archive_status;
     let Some(archive) = status.archive().filter(|_| status.has_url(&upload.url)) else {
-        return Ok(FoundArchive {
-            edition: None,
-            has_url: false,
-        });
+        return Ok(FoundUpload { is_found: None });
     };
-    let mut edition = archive.found().unwrap_or_default();
-    if !has_upload(edition, upload.edition) {
-        let deadline = core.env.deadline(READ_TIMEOUT);
-        edition = deadline.limit(archive.read_edition()).await??;
+    let mut is_found = has_seen(core, archive, upload.revision);
+    if !is_found {
+        let queue_time = core.env.deadline(QUEUE_TIME);
+        let _only_reader = queue_time.limit(status.upload_search.lock()).await?;
+        if !has_seen(core, archive, upload.revision) {
+            archive.read_edition().await?;
+        }
+        is_found = has_seen(core, archive, upload.revision);
     }
-    if foreign_head(core, archive).is_some() {
-        edition = None;
-    }
-    Ok(FoundArchive {
-        edition,
-        has_url: true,
+    Ok(FoundUpload {
+        is_found: Some(is_found),
     })
 }
 
-fn has_upload(found: Option<ArchiveEdition>, upload: ArchiveEdition) -> bool {
-    found.is_some_and(|found| found.includes(upload))
+fn has_seen(core: &NodeCore, archive: &Archive, revision: HeadRevision) -> bool {
+    let Some(head) = archive.known_head() else {
+        return false;
+    };
+    head.includes(revision) && foreign_head(core, archive).is_none()
 }
 
-/// Checks that no member misses the last upload of an archiver. Those that cannot read the head in time have no say.
+/// Waits until most of the running members with an archiver's URL have found its upload there.
+///
+/// # Errors
+/// `Io` if any of them misses it, and `Timeout`.
 pub(super) async fn check_members_find(
     core: &NodeCore,
     archiver: NodeNumber,
-    news: &ArchiveNews,
+    upload: &FindUpload,
+    mut deadline: Deadline,
 ) -> Result<()> {
-    let Some(edition) = news.edition else {
-        return Ok(());
-    };
-    let upload = FindUpload {
-        url: news.url.clone(),
-        edition,
-    };
     let topology = current(core.topology.as_ref())?;
-    let mut deadline = core.env.deadline(READ_TIMEOUT);
     let mut answers = FuturesUnordered::new();
     for member in topology.members.values() {
-        if member.number != archiver && !core.peers.is_down(member.number) {
-            let answer = ask_for_upload(core, member.number, upload.clone(), deadline);
+        if member.number != archiver {
+            let answer = ask_for_upload(core, member.number, upload, deadline);
             answers.push(async move { (&member.id, answer.await) });
         }
     }
-    let most = majority(1 + answers.len());
+    let mut witnesses = 1 + answers.len();
     let mut confirmations = 1;
-    while let Ok(Some((id, answer))) = deadline.limit(answers.next()).await {
-        let Some(found) = answer.filter(|found| found.has_url) else {
-            continue;
-        };
-        if !has_upload(found.edition, edition) {
-            return Err(not_arrived(&format!("member {id}")));
+    while let Ok(Some((id, is_found))) = deadline.limit(answers.next()).await {
+        match is_found {
+            Some(true) => confirmations += 1,
+            Some(false) => return Err(not_arrived(&format!("member {id}"))),
+            None => witnesses -= 1,
         }
-        confirmations += 1;
-        if confirmations == most {
+        if confirmations >= majority(witnesses) {
             deadline = deadline.min(core.env.deadline(STRAGGLER_TIME));
         }
+    }
+    if confirmations < majority(witnesses) {
+        let text = "too few members can read the archive to confirm the last upload: check their access to it";
+        return Err(Error::new(ErrorKind::Timeout, text));
     }
     Ok(())
 }
 
+/// Asks until a member has read the head. `None` if it has another URL, or no longer runs.
 async fn ask_for_upload(
     core: &NodeCore,
     node: NodeNumber,
-    upload: FindUpload,
+    upload: &FindUpload,
     deadline: Deadline,
-) -> Option<FoundArchive> {
-    match ask_member(core, node, Kind::FindUpload(upload), deadline).await {
-        Ok(Kind::FoundArchive(found)) => Some(found),
-        _ => None,
+) -> Option<bool> {
+    while is_running(core, node) {
+        let request = Kind::FindUpload(upload.clone());
+        if let Ok(Kind::FoundUpload(found)) = ask_member(core, node, request, deadline).await {
+            return found.is_found;
+        }
+        core.env.sleep(ASK_PAUSE).await;
     }
+    None
+}
+
+fn is_running(core: &NodeCore, node: NodeNumber) -> bool {
+    let Some(topology) = core.topology.current() else {
+        return false;
+    };
+    let is_member = topology.members.contains_key(&node) && !topology.is_removed(node);
+    is_member && !core.peers.is_down(node)
 }
 
 /// Checks a closing node's head against an earlier upload of another member. If this one is ahead, or incomplete, some

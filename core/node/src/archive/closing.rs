@@ -124,7 +124,8 @@ pub(crate) async fn archive_at_close(core: &Arc<NodeCore>, deadline: Deadline) -
     }
     if defect.is_none() {
         let found = head.as_deref().map(Head::edition);
-        defect = check_own_head(found, upload_of_other).err();
+        let arrived = check_own_head(found, upload_of_other);
+        defect = arrived.and(writer.archive.check_steady()).err();
     }
     if defect.is_none() && head.is_some_and(|head| head.is_suspect) {
         let text = "the last recovery could not use the archive: check it with \"ringkeep archive verify\"";

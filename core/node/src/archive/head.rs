@@ -97,7 +97,7 @@ impl HeadWriter {
             None => self.create().await?,
         };
         if foreign_head(&self.core, &self.archive).is_none() {
-            expect_archive(&self.core, head.edition().without_time());
+            expect_archive(&self.core, head.created_ms);
         }
         Ok(head)
     }

@@ -14,8 +14,8 @@ use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_engines::{has_lost_data, knows_damage};
 use ringkeep_peers::current;
 use ringkeep_wire::control::{
-    self, ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, Kind, PollArchive,
-    PolledArchive, Watermark,
+    self, ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, FindUpload, HurryArchive, Kind,
+    PollArchive, PolledArchive, Watermark,
 };
 use ringkeep_wire::{Request, Response, check_record};
 
@@ -83,7 +83,7 @@ pub(crate) async fn answer_archive(
             core.archive_status.demand(),
         ))),
         Kind::FindArchive(find) => find_archive(core, &find).await.map(Kind::FoundArchive),
-        Kind::FindUpload(upload) => find_upload(core, &upload).await.map(Kind::FoundArchive),
+        Kind::FindUpload(upload) => find_upload(core, &upload).await.map(Kind::FoundUpload),
         Kind::AskWatermark(ask) => {
             let unix_ms = if ask.raises {
                 raise_watermark(core, ask.created_ms).await?
@@ -109,12 +109,19 @@ pub(super) fn hear_archiver(core: &NodeCore, news: ArchiveNews, from: NodeNumber
         let archived_ms = news.eventual_ms.unwrap_or(0);
         serving.eventual.collector.set_archived_ms(archived_ms);
     }
-    if let Some(edition) = news.edition
-        && core.archive_status.has_url(&news.url)
-    {
-        expect_archive(core, edition);
+    if core.archive_status.has_url(&news.url) {
+        expect_what_archiver_finds(core, &news);
     }
     core.archive_status.hear(news, from, serving.number);
+}
+
+fn expect_what_archiver_finds(core: &NodeCore, news: &ArchiveNews) {
+    if let Some(created_ms) = news.created_ms {
+        expect_archive(core, created_ms);
+    }
+    if let (Some(revision), Some(archive)) = (news.revision, core.archive_status.archive()) {
+        archive.expect(revision.edition);
+    }
 }
 
 fn ticket(core: &NodeCore, demand: u64) -> ArchiveTicket {
@@ -165,11 +172,12 @@ pub(crate) async fn await_archived(
     let write_age = (age_ms, core.env.now());
     let end = core.env.deadline(WAIT_MAX);
     for attempt in 1.. {
-        let (archiver, news) = await_upload(&core, end, &report).await?;
-        match check_members_find(&core, archiver, &news).await {
+        let (archiver, upload) = await_upload(&core, end, &report).await?;
+        report("the other members look for the last upload".to_owned());
+        match check_members_find(&core, archiver, &upload, end).await {
             Ok(()) => break,
-            Err(error) if attempt == MISSES_MAX => return Err(error),
-            Err(error) => report(error.message().to_owned()),
+            Err(error) if error.kind() == ErrorKind::Io && attempt < MISSES_MAX => {}
+            Err(error) => return Err(error),
         }
         core.env.sleep(ASK_INTERVAL).await;
     }
@@ -185,12 +193,12 @@ pub(crate) async fn await_archived(
     Ok(())
 }
 
-/// Asks the archiver for a pass. Returns that member, and its news of the end of the pass.
+/// Asks the archiver for a pass. Returns that member, and the head that it has written.
 async fn await_upload(
     core: &NodeCore,
     end: Deadline,
     report: &(impl Fn(String) + Sync),
-) -> Result<(NodeNumber, ArchiveNews)> {
+) -> Result<(NodeNumber, FindUpload)> {
     let status: &ArchiveStatus = &core.archive_status;
     let mut ticket: Option<ArchiveTicket> = None;
     loop {
@@ -228,7 +236,7 @@ async fn await_upload(
         let serves = |news: &ArchiveNews| {
             let is_served =
                 |one: &ArchiveTicket| one.nonce == news.nonce && one.demand <= news.served;
-            ticket.as_ref().is_some_and(is_served)
+            news.revision.is_some() && ticket.as_ref().is_some_and(is_served)
         };
         let changed = status.heard.wait(|heard| {
             let has_changed = serves(&heard.news) || heard.from != from;
@@ -236,9 +244,11 @@ async fn await_upload(
         });
         if let Ok(heard) = deadline.limit(changed).await
             && let Some(archiver) = heard.from
+            && let Some(revision) = heard.news.revision
             && serves(&heard.news)
         {
-            return Ok((archiver, heard.news));
+            let url = heard.news.url;
+            return Ok((archiver, FindUpload { url, revision }));
         }
     }
 }

@@ -91,6 +91,8 @@ pub(crate) struct ArchiveStatus {
     pub(super) power_failures: Mutex<Ages>,
     /// Whether another member has ever found a different archive. A founder then loads one only if most founders answer.
     pub(super) has_met_dissent: AtomicBool,
+    /// Held while the head is read to find an upload.
+    pub(super) upload_search: tokio::sync::Mutex<()>,
     /// Lasts until a later pass has succeeded, whatever else fails meanwhile.
     refusal: Mutex<Option<Refusal>>,
 }
@@ -133,6 +135,7 @@ impl ArchiveStatus {
             watermarks: Mutex::default(),
             power_failures: Mutex::default(),
             has_met_dissent: AtomicBool::new(false),
+            upload_search: tokio::sync::Mutex::default(),
             refusal: Mutex::default(),
         })
     }
@@ -313,7 +316,8 @@ impl ArchiveStatus {
         if heard.from == me || self.age(&heard) >= NEWS_LIFETIME {
             return None;
         }
-        heard.news.edition.filter(|_| self.has_url(&heard.news.url))
+        let revision = heard.news.revision?;
+        self.has_url(&heard.news.url).then_some(revision.edition)
     }
 
     /// Whether the archiver reports any failure.

@@ -20,7 +20,6 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_life::{Action, Cause, Former, Phase, Proof};
 
-use ringkeep_ring::ArchiveEdition;
 use ringkeep_storage::{Batch, Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::{Backend, ReadyWait, Succession};
 use ringkeep_wire::Listener;
@@ -65,10 +64,7 @@ impl Incarnations {
         if let (Some(archive), Some(url)) = (&host.archive, &host.settings.archive)
             && let Some(created_ms) = marks::archive(disk.as_ref(), url)
         {
-            archive.expect(ArchiveEdition {
-                created_ms,
-                strong_ms: None,
-            });
+            archive.expect_created(created_ms);
         }
         let former = marks::former(disk.as_ref(), capabilities(&host.env))?;
         let (engine, incarnation) = if former.is_none() {

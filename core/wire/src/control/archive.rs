@@ -9,8 +9,8 @@ use crate::layout::extensible::{extensible, messages};
 use crate::message::KEY_BYTES_MAX;
 use ringkeep_base::Error;
 use ringkeep_base::ids::Epoch;
-use ringkeep_ring::ArchiveEdition;
 use ringkeep_ring::shard::{Position, ShardId};
+use ringkeep_ring::{ArchiveEdition, HeadRevision};
 
 /// The most shards in a message. A frame has no room for more.
 pub(super) const SHARDS_MAX: usize = 1 << 22;
@@ -31,6 +31,7 @@ pub enum ArchiveMarks {
 }
 
 extensible! { ArchiveEdition { created_ms, strong_ms } }
+extensible! { HeadRevision { edition, counter, token } }
 extensible! {
     enum ArchiveMarks {
         0 => Strong(positions: (SHARDS_MAX, (), ())),
@@ -96,8 +97,11 @@ messages! {
         would_recover: bool,
         /// The archiver's setting `archive`.
         url: String,
-        /// The archive at that URL. `None` if the archiver knows of none.
-        edition: Option<ArchiveEdition>,
+        /// When the archive at that URL was created. `None` if the archiver knows of none.
+        created_ms: Option<u64>,
+        /// The last head that the archiver itself has found there. A time that members only passed on to each other could
+        /// never be corrected.
+        revision: Option<HeadRevision>,
         /// The archiver's setting `archive_caches`.
         has_caches: bool,
     }
@@ -121,12 +125,18 @@ messages! {
         edition: Option<ArchiveEdition>,
     }
 
-    /// Asks a member to look for an upload. Answered by a `FoundArchive`, which has it or is from a new read.
+    /// Asks a member to look for an upload. Answered by a `FoundUpload`.
     pub struct FindUpload {
         /// The archiver's setting `archive`.
         url: String,
-        /// The archive that it has written there.
-        edition: ArchiveEdition,
+        /// The head that it has written there.
+        revision: HeadRevision,
+    }
+
+    /// The answer of a member that could read the head.
+    pub struct FoundUpload {
+        /// `None` if the member has another URL.
+        is_found: Option<bool>,
     }
 
     /// The archive that a member finds at its own URL.

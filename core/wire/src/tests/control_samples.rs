@@ -623,10 +623,15 @@ fn archive() -> Samples {
         }],
         more: true,
     };
-    let edition = Some(ringkeep_ring::ArchiveEdition {
-        created_ms: 6,
-        strong_ms: Some(7),
-    });
+    let revision = ringkeep_ring::HeadRevision {
+        edition: ringkeep_ring::ArchiveEdition {
+            created_ms: 6,
+            strong_ms: Some(7),
+        },
+        counter: 8,
+        token: 9,
+    };
+    let edition = Some(revision.edition);
     let news = control::ArchiveNews {
         nonce: 5,
         strong_ms: Some(1_700_000_000_000),
@@ -638,7 +643,8 @@ fn archive() -> Samples {
         is_cut_off: true,
         would_recover: true,
         url: "s3://bucket/app".to_owned(),
-        edition,
+        created_ms: Some(6),
+        revision: Some(revision),
         has_caches: true,
     };
     let ticket = control::ArchiveTicket {
@@ -674,7 +680,13 @@ fn archive() -> Samples {
             "find_upload",
             Kind::FindUpload(control::FindUpload {
                 url: "s3://bucket/app".to_owned(),
-                edition: edition.unwrap(),
+                revision,
+            }),
+        ),
+        (
+            "found_upload",
+            Kind::FoundUpload(control::FoundUpload {
+                is_found: Some(true),
             }),
         ),
         (

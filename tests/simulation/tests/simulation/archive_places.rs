@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use ringkeep::{ErrorKind, Settings};
 use ringkeep_archive::{Head, MemoryObjects};
 use ringkeep_base::ids::ClusterId;
@@ -71,7 +72,7 @@ async fn require_missed_uploads(app: &Deployment, replica: u32) {
 }
 
 /// Restarts a replica on a copy that lacks nothing so far, as a mirror does. Returns once it has written there.
-async fn move_archiver_to_mirror(app: &Deployment) {
+async fn move_archiver_to_mirror(app: &Deployment) -> Arc<MemoryObjects> {
     app.kill(0);
     app.env.sleep(SECOND / 10).await;
     let mirror = copy_of_archive(app);
@@ -81,6 +82,7 @@ async fn move_archiver_to_mirror(app: &Deployment) {
     app.ready(0).await;
     app.env.sleep(SECOND * 15).await;
     assert_ne!(mirror.contents().get("head"), before.get("head"));
+    mirror
 }
 
 async fn require_no_archive(app: &Deployment, bucket: &MemoryObjects) {
@@ -246,6 +248,60 @@ fn no_wait_succeeds_while_the_archiver_writes_to_a_mirror() {
         app.ready(0).await;
         wait_archived(app, 0).await;
         kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_wait_confirms_nothing_while_only_the_archiver_reads_the_head() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        move_archiver_to_mirror(app).await;
+        set_down(app, true);
+        let waited = app.node(0).wait_archived(Some(SECOND * 30)).await;
+        assert_eq!(waited.unwrap_err().kind(), ErrorKind::Timeout);
+        set_down(app, false);
+        require_missed_uploads(app, 0).await;
+    });
+}
+
+#[test]
+fn a_time_from_a_clock_that_was_ahead_hides_no_mirror() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let from_the_future = |head: &mut Head| {
+            head.strong_ms = head.strong_ms.map(|time_ms| time_ms + 25_000);
+        };
+        app.change_head(&from_the_future).await;
+        move_archiver_to_mirror(app).await;
+        require_missed_uploads(app, 0).await;
+    });
+}
+
+#[test]
+fn an_archiver_reports_a_mirror_that_keeps_undoing_its_uploads() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let mirror = move_archiver_to_mirror(app).await;
+        for _ in 0..20 {
+            for (name, bytes) in app.objects.contents() {
+                mirror.overwrite(&name, bytes);
+            }
+            app.env.sleep(SECOND).await;
+        }
+        require_note(app, 1, "keeps going back").await;
+        let error = app.node(0).close(Some(GRACE)).await.unwrap_err();
+        assert!(error.message().contains("keeps going back"), "{error}");
+    });
+}
+
+#[test]
+fn concurrent_waits_all_end_over_slow_links_to_the_bucket() {
+    with_three(async |app| {
+        app.slow_down_bucket(1, SECOND * 4);
+        app.slow_down_bucket(2, SECOND * 4);
+        let wait = async |number: u32| {
+            app.env.sleep(SECOND / 4 * number).await;
+            let node = app.node(number % 3);
+            node.wait_archived(Some(SECOND * 20)).await.unwrap();
+        };
+        join_all((0..24).map(wait)).await;
     });
 }
 
