@@ -173,7 +173,7 @@ pub(crate) async fn await_archived(
     let end = core.env.deadline(WAIT_MAX);
     for attempt in 1.. {
         let (archiver, upload) = await_upload(&core, end, &report).await?;
-        report("the other members look for the last upload".to_owned());
+        report("too few members have read the last upload from the bucket".to_owned());
         match check_members_find(&core, archiver, &upload, end).await {
             Ok(()) => break,
             Err(error) if error.kind() == ErrorKind::Io && attempt < MISSES_MAX => {}

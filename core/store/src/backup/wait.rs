@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::RETRY_PAUSE;
 use crate::unarchived::Timeline;
-use crate::{AdminOperation, Store, check_timeout};
+use crate::{AdminOperation, Store, Task, check_timeout};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_peers::no_cluster;
@@ -13,6 +13,26 @@ use ringkeep_peers::no_cluster;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A language may read the clock in another way, and be this much ahead.
 const CLOCK_SLACK_MS: u64 = 20;
+
+/// What a wait has met so far, to explain its timeout.
+#[derive(Default)]
+struct Attempts {
+    last_task: Option<Task>,
+    last_error: Option<Error>,
+}
+
+impl Attempts {
+    fn advice(&self) -> String {
+        if let Some(error) = &self.last_error {
+            return error.message().to_owned();
+        }
+        let activity = self.last_task.as_ref().map(|task| task.report().detail);
+        match activity.filter(|activity| !activity.is_empty()) {
+            Some(activity) => format!("{activity}. See `ringkeep status`"),
+            None => "see `ringkeep status`".to_owned(),
+        }
+    }
+}
 
 impl Store {
     /// Waits until the archive has all writes that were acknowledged before this call. They then survive the loss of
@@ -42,13 +62,11 @@ impl Store {
                 let text = "since is in the future: pass the time at which the writes began, by the clock of this machine";
                 return Err(Error::invalid(text).during("wait_archived"));
             }
-            let mut obstacle = None;
-            let waiting = wait_archived(&store, since_ms, &mut obstacle);
+            let mut attempts = Attempts::default();
+            let waiting = wait_archived(&store, since_ms, &mut attempts);
             let waited = store.env().deadline(timeout).limit(waiting).await;
             waited.unwrap_or_else(|_| {
-                let advice = obstacle
-                    .as_ref()
-                    .map_or("see `ringkeep status`", Error::message);
+                let advice = attempts.advice();
                 let text = format!("the writes are not archived after {timeout:?}: {advice}");
                 Err(Error::new(ErrorKind::Timeout, text).during("wait_archived"))
             })
@@ -56,8 +74,8 @@ impl Store {
     }
 }
 
-/// Asks again if a member is busy or gone, because a later wait includes the same writes. Notes the last reason.
-async fn wait_archived(store: &Store, since_ms: u64, obstacle: &mut Option<Error>) -> Result<()> {
+/// Asks again if a member is busy or gone, because a later wait includes the same writes.
+async fn wait_archived(store: &Store, since_ms: u64, attempts: &mut Attempts) -> Result<()> {
     let timeline = || store.topology().as_deref().map(Timeline::of);
     let wait = store
         .0
@@ -65,11 +83,11 @@ async fn wait_archived(store: &Store, since_ms: u64, obstacle: &mut Option<Error
         .begin_wait(since_ms, timeline(), store.env())?;
     loop {
         let age_ms = store.0.unarchived.age_ms(&wait, store.env());
-        match ask_member(store, age_ms).await {
+        match ask_member(store, age_ms, attempts).await {
             Err(error) if error.kind() == ErrorKind::ConditionFailed => {
                 return Err(store.0.unarchived.report_loss());
             }
-            Err(error) if error.retryable() => *obstacle = Some(error),
+            Err(error) if error.retryable() => attempts.last_error = Some(error),
             // The member joins again.
             Err(error) if error.kind() == ErrorKind::Closed && !store.env().stopped() => {}
             Err(error) => return Err(error),
@@ -83,7 +101,7 @@ async fn wait_archived(store: &Store, since_ms: u64, obstacle: &mut Option<Error
 }
 
 /// Waits for one member. Its answer counts only if it writes to the archive of this store.
-async fn ask_member(store: &Store, age_ms: u64) -> Result<()> {
+async fn ask_member(store: &Store, age_ms: u64, attempts: &mut Attempts) -> Result<()> {
     // A process with the right archive may still take the node over.
     let check_archive = || {
         let checked = store.0.driver.check_archive();
@@ -91,6 +109,8 @@ async fn ask_member(store: &Store, age_ms: u64) -> Result<()> {
     };
     check_archive()?;
     let operation = AdminOperation::WaitArchived { age_ms };
-    store.start_task(operation).await?.wait(None).await?;
+    let task = store.start_task(operation).await?;
+    attempts.last_task = Some(task.clone());
+    task.wait(None).await?;
     check_archive()
 }

@@ -257,7 +257,8 @@ fn a_wait_confirms_nothing_while_only_the_archiver_reads_the_head() {
         move_archiver_to_mirror(app).await;
         set_down(app, true);
         let waited = app.node(0).wait_archived(Some(SECOND * 30)).await;
-        assert_eq!(waited.unwrap_err().kind(), ErrorKind::Timeout);
+        let error = waited.unwrap_err();
+        assert!(error.message().contains("too few members"), "{error}");
         set_down(app, false);
         require_missed_uploads(app, 0).await;
     });
