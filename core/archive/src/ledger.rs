@@ -19,8 +19,8 @@ pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
 const NAMING_MS_MAX: u64 = DAY_MS / 2;
 /// One write advances the clock by at most this, so that a wrong wall clock does not expire the history.
 const STEP_MS_MAX: u64 = HOUR_MS;
-/// A writer recognises its own write among this many last ones.
-const TOKENS_MAX: usize = 16;
+/// A write is recognised among this many last ones.
+const TOKENS_MAX: usize = 64;
 
 /// The part of a head that only `Archive` reads and writes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -182,14 +182,15 @@ impl Head {
         }
     }
 
-    /// Whether this head has all that an earlier write has stored. Once its token is forgotten, only the times show that.
+    /// Whether this head has all that an earlier write has stored. `None` if too many others have followed that write:
+    /// the times alone prove nothing, because a clock may have been set back.
     #[must_use]
-    pub fn includes(&self, earlier: HeadRevision) -> bool {
+    pub fn includes(&self, earlier: HeadRevision) -> Option<bool> {
         if self.counter < earlier.counter || !self.edition().includes(earlier.edition) {
-            return false;
+            return Some(false);
         }
-        let token = self.token_of(earlier.counter);
-        token.is_none_or(|token| token == earlier.token)
+        let token = self.token_of(earlier.counter)?;
+        Some(token == earlier.token)
     }
 
     /// The head as it was at its last point at or before a time. The marks only say which shards count.
@@ -207,5 +208,31 @@ impl Head {
             head.eventual_ms = moment.eventual_ms;
         }
         Some(head)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The head after further writes, which have this token and leave the times as they are.
+    fn after(head: &Head, writes: usize, token: u64) -> Head {
+        let mut head = head.clone();
+        for _ in 0..writes {
+            let old = head.clone();
+            head.follow(&old, old.written_ms, token).unwrap();
+        }
+        head
+    }
+
+    #[test]
+    fn a_head_never_seems_to_include_a_write_to_its_copy() {
+        let copy = Head::origin(DataKey::generate().unwrap(), 1_000);
+        let upload = after(&copy, 1, 1);
+        let revision = upload.revision();
+        assert_eq!(after(&upload, 5, 2).includes(revision), Some(true));
+        assert_eq!(copy.includes(revision), Some(false));
+        assert_eq!(after(&copy, 5, 2).includes(revision), Some(false));
+        assert_eq!(after(&copy, 2 * TOKENS_MAX, 2).includes(revision), None);
     }
 }

@@ -28,8 +28,8 @@ pub use agreement::{
 };
 pub use archive::{
     ArchiveMarks, ArchiveNews, ArchiveTicket, AskWatermark, FetchChanges, FindArchive, FindUpload,
-    FoundArchive, FoundUpload, HurryArchive, POWER_FAILURES_MAX, PollArchive, PolledArchive,
-    PowerFailures, Watermark,
+    FoundArchive, HurryArchive, POWER_FAILURES_MAX, PollArchive, PolledArchive, PowerFailures,
+    UploadSearch, Watermark,
 };
 pub use archive_changes::{
     CHANGES_PAGE_ITEMS_MAX, ChangedRecord, ChangesPage, CopyChanges, PolledCopies,
@@ -117,7 +117,7 @@ kinds! {
     46 => FindArchive(FindArchive),
     47 => FoundArchive(FoundArchive),
     48 => FindUpload(FindUpload),
-    49 => FoundUpload(FoundUpload),
+    49 => UploadSearch(UploadSearch),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

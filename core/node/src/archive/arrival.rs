@@ -14,7 +14,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_peers::{TopologySource, current};
 use ringkeep_ring::{ArchiveEdition, HeadRevision, majority};
-use ringkeep_wire::control::{FindUpload, FoundUpload, Kind};
+use ringkeep_wire::control::{FindUpload, Kind, UploadSearch};
 
 /// How long the other members have once most have found an upload.
 const STRAGGLER_TIME: Duration = Duration::from_secs(1);
@@ -22,31 +22,40 @@ const STRAGGLER_TIME: Duration = Duration::from_secs(1);
 const QUEUE_TIME: Duration = Duration::from_secs(1);
 const ASK_PAUSE: Duration = Duration::from_millis(250);
 
-/// Looks for an upload at this node's URL. Concurrent requests share a read of the head, if that has their uploads.
-pub(super) async fn find_upload(core: &NodeCore, upload: &FindUpload) -> Result<FoundUpload> {
+/// Looks for an upload at this node's URL. A read of the head serves all requests that came before it began.
+pub(super) async fn find_upload(core: &NodeCore, upload: &FindUpload) -> Result<UploadSearch> {
     let status = &core.archive_status;
     let Some(archive) = status.archive().filter(|_| status.has_url(&upload.url)) else {
-        return Ok(FoundUpload { is_found: None });
+        return Ok(UploadSearch::Abstained);
     };
-    let mut is_found = has_seen(core, archive, upload.revision);
-    if !is_found {
-        let queue_time = core.env.deadline(QUEUE_TIME);
-        let _only_reader = queue_time.limit(status.upload_search.lock()).await?;
-        if !has_seen(core, archive, upload.revision) {
-            archive.read_edition().await?;
-        }
-        is_found = has_seen(core, archive, upload.revision);
+    let search = || search_known_head(core, archive, upload.revision);
+    if search() == UploadSearch::Found {
+        return Ok(UploadSearch::Found);
     }
-    Ok(FoundUpload {
-        is_found: Some(is_found),
-    })
+    let asked = core.env.now();
+    let queue_time = core.env.deadline(QUEUE_TIME);
+    let mut last_read = queue_time.limit(status.upload_search.lock()).await?;
+    let is_current = last_read.is_some_and(|began| began > asked);
+    if !is_current && search() != UploadSearch::Found {
+        let began = core.env.now();
+        archive.read_edition().await?;
+        *last_read = Some(began);
+    }
+    Ok(search())
 }
 
-fn has_seen(core: &NodeCore, archive: &Archive, revision: HeadRevision) -> bool {
+fn search_known_head(core: &NodeCore, archive: &Archive, revision: HeadRevision) -> UploadSearch {
     let Some(head) = archive.known_head() else {
-        return false;
+        return UploadSearch::Missed;
     };
-    head.includes(revision) && foreign_head(core, archive).is_none()
+    if foreign_head(core, archive).is_some() {
+        return UploadSearch::Missed;
+    }
+    match head.includes(revision) {
+        Some(true) => UploadSearch::Found,
+        Some(false) => UploadSearch::Missed,
+        None => UploadSearch::Inconclusive,
+    }
 }
 
 /// Waits until most of the running members with an archiver's URL have found its upload there.
@@ -62,45 +71,47 @@ pub(super) async fn check_members_find(
     let topology = current(core.topology.as_ref())?;
     let mut answers = FuturesUnordered::new();
     for member in topology.members.values() {
-        if member.number != archiver {
+        if member.number != archiver && is_running(core, member.number) {
             let answer = ask_for_upload(core, member.number, upload, deadline);
             answers.push(async move { (&member.id, answer.await) });
         }
     }
     let mut witnesses = 1 + answers.len();
     let mut confirmations = 1;
-    while let Ok(Some((id, is_found))) = deadline.limit(answers.next()).await {
-        match is_found {
-            Some(true) => confirmations += 1,
-            Some(false) => return Err(not_arrived(&format!("member {id}"))),
-            None => witnesses -= 1,
+    while let Ok(Some((id, search))) = deadline.limit(answers.next()).await {
+        match search {
+            UploadSearch::Found => confirmations += 1,
+            UploadSearch::Missed => return Err(not_arrived(&format!("member {id}"))),
+            UploadSearch::Inconclusive => {}
+            UploadSearch::Abstained => witnesses -= 1,
         }
         if confirmations >= majority(witnesses) {
             deadline = deadline.min(core.env.deadline(STRAGGLER_TIME));
         }
     }
     if confirmations < majority(witnesses) {
-        let text = "too few members can read the archive to confirm the last upload: check their access to it";
+        let text =
+            "too few members have read the last upload from the bucket: check their access to it";
         return Err(Error::new(ErrorKind::Timeout, text));
     }
     Ok(())
 }
 
-/// Asks until a member has read the head. `None` if it has another URL, or no longer runs.
+/// Asks until a member has read the head. One that goes down keeps its say, because it may return.
 async fn ask_for_upload(
     core: &NodeCore,
     node: NodeNumber,
     upload: &FindUpload,
     deadline: Deadline,
-) -> Option<bool> {
+) -> UploadSearch {
     while is_running(core, node) {
         let request = Kind::FindUpload(upload.clone());
-        if let Ok(Kind::FoundUpload(found)) = ask_member(core, node, request, deadline).await {
-            return found.is_found;
+        if let Ok(Kind::UploadSearch(search)) = ask_member(core, node, request, deadline).await {
+            return search;
         }
         core.env.sleep(ASK_PAUSE).await;
     }
-    None
+    UploadSearch::Inconclusive
 }
 
 fn is_running(core: &NodeCore, node: NodeNumber) -> bool {

@@ -83,7 +83,7 @@ pub(crate) async fn answer_archive(
             core.archive_status.demand(),
         ))),
         Kind::FindArchive(find) => find_archive(core, &find).await.map(Kind::FoundArchive),
-        Kind::FindUpload(upload) => find_upload(core, &upload).await.map(Kind::FoundUpload),
+        Kind::FindUpload(upload) => find_upload(core, &upload).await.map(Kind::UploadSearch),
         Kind::AskWatermark(ask) => {
             let unix_ms = if ask.raises {
                 raise_watermark(core, ask.created_ms).await?

@@ -91,8 +91,8 @@ pub(crate) struct ArchiveStatus {
     pub(super) power_failures: Mutex<Ages>,
     /// Whether another member has ever found a different archive. A founder then loads one only if most founders answer.
     pub(super) has_met_dissent: AtomicBool,
-    /// Held while the head is read to find an upload.
-    pub(super) upload_search: tokio::sync::Mutex<()>,
+    /// When the last successful read of the head began that has looked for an upload. Held during such a read.
+    pub(super) upload_search: tokio::sync::Mutex<Option<Instant>>,
     /// Lasts until a later pass has succeeded, whatever else fails meanwhile.
     refusal: Mutex<Option<Refusal>>,
 }

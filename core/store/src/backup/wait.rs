@@ -14,7 +14,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A language may read the clock in another way, and be this much ahead.
 const CLOCK_SLACK_MS: u64 = 20;
 
-/// What a wait has met so far, to explain its timeout.
+/// The attempts of a wait, which explain its timeout.
 #[derive(Default)]
 struct Attempts {
     last_task: Option<Task>,

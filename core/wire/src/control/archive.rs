@@ -30,6 +30,20 @@ pub enum ArchiveMarks {
     Lost(BTreeMap<ShardId, Position>),
 }
 
+/// The result of a member's search for an upload.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UploadSearch {
+    /// The head at its URL has the upload.
+    Found,
+    /// That head lacks it.
+    Missed,
+    /// That head has been written too often since then to tell.
+    Inconclusive,
+    /// The member has no say, because it has another URL, or none.
+    Abstained,
+}
+
+extensible! { enum UploadSearch { 0 => Found, 1 => Missed, 2 => Inconclusive, 3 => Abstained } }
 extensible! { ArchiveEdition { created_ms, strong_ms } }
 extensible! { HeadRevision { edition, counter, token } }
 extensible! {
@@ -125,18 +139,12 @@ messages! {
         edition: Option<ArchiveEdition>,
     }
 
-    /// Asks a member to look for an upload. Answered by a `FoundUpload`.
+    /// Asks a member to look for an upload. Answered by an `UploadSearch`.
     pub struct FindUpload {
         /// The archiver's setting `archive`.
         url: String,
         /// The head that it has written there.
         revision: HeadRevision,
-    }
-
-    /// The answer of a member that could read the head.
-    pub struct FoundUpload {
-        /// `None` if the member has another URL.
-        is_found: Option<bool>,
     }
 
     /// The archive that a member finds at its own URL.

@@ -684,10 +684,8 @@ fn archive() -> Samples {
             }),
         ),
         (
-            "found_upload",
-            Kind::FoundUpload(control::FoundUpload {
-                is_found: Some(true),
-            }),
+            "upload_search",
+            Kind::UploadSearch(control::UploadSearch::Missed),
         ),
         (
             "found_archive",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use ringkeep::{ErrorKind, Settings};
 use ringkeep_archive::{Head, MemoryObjects};
 use ringkeep_base::ids::ClusterId;
@@ -261,6 +261,36 @@ fn a_wait_confirms_nothing_while_only_the_archiver_reads_the_head() {
         assert!(error.message().contains("too few members"), "{error}");
         set_down(app, false);
         require_missed_uploads(app, 0).await;
+    });
+}
+
+#[test]
+fn members_that_end_during_a_wait_do_not_leave_the_decision_to_the_archiver() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        move_archiver_to_mirror(app).await;
+        set_down(app, true);
+        let waiting = app.node(0).wait_archived(Some(SECOND * 50));
+        let crashes = async {
+            app.env.sleep(SECOND * 3).await;
+            app.kill(1);
+            app.kill(2);
+        };
+        let (waited, ()) = join(waiting, crashes).await;
+        assert_eq!(waited.unwrap_err().kind(), ErrorKind::Timeout);
+    });
+}
+
+#[test]
+fn concurrent_waits_do_not_outvote_the_only_member_that_misses_the_uploads() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let mirror = move_archiver_to_mirror(app).await;
+        app.kill(1);
+        app.env.sleep(SECOND / 10).await;
+        app.set_bucket(1, &mirror);
+        app.start(1).await;
+        app.ready(1).await;
+        app.slow_down_bucket(2, SECOND / 5);
+        join_all((0..32).map(|_| require_missed_uploads(app, 0))).await;
     });
 }
 
