@@ -238,8 +238,10 @@ impl Archiver {
         let silence = archive.silence();
         let rewinds = archive.rewinds();
         let created_ms = archive.expected().map(|expected| expected.created_ms);
-        let found = archive.found().unwrap_or_default();
-        let head = found.and_then(|_| archive.known_head());
+        let head = match archive.found() {
+            Ok(Some(_)) => archive.known_head(),
+            _ => None,
+        };
         self.progress.look(|progress| {
             let failure = progress.failures.get(&Duty::Damage);
             let failure = failure.or_else(|| progress.failures.values().find(is_reported));
@@ -259,7 +261,10 @@ impl Archiver {
                 .filter(is_reported)
                 .is_some_and(|(error, _)| error.kind() == ErrorKind::Io);
             let is_cut_off = cannot_read || cannot_write || cannot_open || is_foreign;
-            let own_head = head.filter(|_| progress.has_opened && !is_cut_off);
+            let revision = match head {
+                Some(head) if progress.has_opened && !is_cut_off => Some(head.revision()),
+                _ => None,
+            };
             ArchiveNews {
                 nonce: self.core.identity.nonce,
                 strong_ms: progress.strong.time_ms,
@@ -272,7 +277,7 @@ impl Archiver {
                 would_recover,
                 url: self.core.settings.archive.clone().unwrap_or_default(),
                 created_ms,
-                revision: own_head.map(|head| head.revision()),
+                revision,
                 has_caches: self.core.settings.archive_caches,
             }
         })

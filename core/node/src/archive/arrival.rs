@@ -25,9 +25,12 @@ const ASK_PAUSE: Duration = Duration::from_millis(250);
 /// Looks for an upload at this node's URL. A read of the head serves all requests that came before it began.
 pub(super) async fn find_upload(core: &NodeCore, upload: &FindUpload) -> Result<UploadSearch> {
     let status = &core.archive_status;
-    let Some(archive) = status.archive().filter(|_| status.has_url(&upload.url)) else {
+    let Some(archive) = status.archive() else {
         return Ok(UploadSearch::Abstained);
     };
+    if !status.has_url(&upload.url) {
+        return Ok(UploadSearch::Abstained);
+    }
     let search = || search_known_head(core, archive, upload.revision);
     if search() == UploadSearch::Found {
         return Ok(UploadSearch::Found);
@@ -122,8 +125,8 @@ fn is_running(core: &NodeCore, node: NodeNumber) -> bool {
     is_member && !core.peers.is_down(node)
 }
 
-/// Checks a closing node's head against an earlier upload of another member. If this one is ahead, or incomplete, some
-/// other close may have replaced or healed the archive.
+/// Checks that the head which a closing node finds is not older than another member's last upload. A newer or an
+/// incomplete archive passes, because another member may have replaced or healed it in its own close.
 pub(super) fn check_own_head(
     found: Option<ArchiveEdition>,
     upload: Option<ArchiveEdition>,
