@@ -508,7 +508,8 @@ impl Archive {
         {
             self.rewinds.fetch_add(1, Ordering::Relaxed);
             let mut rewound = self.rewound.lock();
-            *rewound = [rewound[1], Some(stored.seen)];
+            let [_, last] = *rewound;
+            *rewound = [last, Some(stored.seen)];
         }
         self.place.lock().note_head(stored.head.edition());
         *known = Some(stored);
