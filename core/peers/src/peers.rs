@@ -38,7 +38,9 @@ pub enum HealthObservation {
 }
 
 impl HealthObservation {
-    fn of(error: &Error) -> Self {
+    /// The health that a failed request shows.
+    #[must_use]
+    pub fn of(error: &Error) -> Self {
         if error.is_refused() {
             Self::Refused
         } else if is_no_member(error) {

@@ -20,7 +20,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::sync::Mutex;
-use ringkeep_peers::Peers;
+use ringkeep_peers::{HealthObservation, Peers};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::{Request, Response};
 
@@ -76,7 +76,8 @@ pub(super) struct CallState<T, C> {
     newest_epoch: Epoch,
     /// The latest clock of a member that refused the record as too old.
     newest_clock: Time,
-
+    /// Whether a node did not know itself as a member.
+    has_met_stranger: bool,
     /// The channel for the result. `None` after it was sent.
     finish: Option<oneshot::Sender<Result<Replies<T>>>>,
     /// Released with the result.
@@ -100,7 +101,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
             replies,
             newest_epoch,
             newest_clock: Time::default(),
-
+            has_met_stranger: false,
             finish: Some(sender),
             permit: None,
         };
@@ -170,7 +171,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
     pub(super) fn failed(&self, node: NodeNumber, error: &Error, reported: Epoch) -> Nodes {
         let mut state = self.state.lock();
         state.newest_epoch = state.newest_epoch.max(reported);
-
+        state.has_met_stranger |= HealthObservation::of(error) == HealthObservation::Stranger;
         let progress = state.tally.failed(node, error);
         state.advance(progress);
         self.failure.notify_one();
@@ -205,6 +206,11 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
     /// The latest clock of a member that refused the record as too old, or zero.
     pub(super) fn newest_clock(&self) -> Time {
         self.state.lock().newest_clock
+    }
+
+    /// Whether a node did not know itself as a member. It may just have been admitted.
+    pub(super) fn has_met_stranger(&self) -> bool {
+        self.state.lock().has_met_stranger
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -28,6 +29,9 @@ use ringkeep_wire::{Expiry, Request};
 
 /// Writes are queued once this many permits are in use. Queuing would only delay the writes of a single caller.
 const QUEUED_FROM: usize = 3;
+/// How long a write waits for owners that do not know yet that they were admitted, and the pause between its attempts.
+const ADMISSION_TIME: Duration = Duration::from_secs(1);
+const ADMISSION_PAUSE: Duration = Duration::from_millis(100);
 
 /// A write that is minted and stored here, and sent to the other owners.
 struct Begun {
@@ -81,6 +85,8 @@ struct Failure {
     epoch: Epoch,
     /// The latest clock of a replica that refused the record as too old, or zero.
     clock: Time,
+    /// Whether a replica did not know itself as a member.
+    has_met_stranger: bool,
 }
 
 impl Coordinator {
@@ -254,7 +260,7 @@ impl Coordinator {
     }
 
     /// Completes a write that was not confirmed at once: repeats it as long as the partition's owners change, or their
-    /// clocks jump. Confirmations from an earlier stage may be void, this node's own included.
+    /// clocks jump, and briefly for a new owner. Confirmations from an earlier stage may be void, this node's own included.
     async fn retry_replication(
         &self,
         mut replicas: KeyReplicas,
@@ -262,6 +268,8 @@ impl Coordinator {
         mut minted: Minted,
         request: &WriteRequest,
     ) -> Result<Written> {
+        let env = &self.context.env;
+        let admission = request.deadline.min(env.deadline(ADMISSION_TIME));
         loop {
             let (epoch, clock) = match ended {
                 Ok(stored) if !self.owners_changed(&replicas) => {
@@ -282,7 +290,10 @@ impl Coordinator {
                 && !is_renewed
                 && let Err(failure) = ended
             {
-                return Err(failure.error);
+                if !failure.has_met_stranger || admission.remaining() <= ADMISSION_PAUSE {
+                    return Err(failure.error);
+                }
+                env.sleep(ADMISSION_PAUSE).await;
             }
             if request.deadline.passed() {
                 let text = "the deadline passed while the owners were changing: try again";
@@ -424,6 +435,7 @@ impl Coordinator {
             error: error.maybe_applied_if(true),
             epoch: Epoch::default(),
             clock: Time::default(),
+            has_met_stranger: false,
         };
         let Some((call, result)) = sent else {
             self.acknowledged(minted.lsn, request.deadline)
@@ -442,6 +454,7 @@ impl Coordinator {
             Ok(Ok(Err(error))) => Err(Failure {
                 epoch: call.newest_epoch(),
                 clock: call.newest_clock(),
+                has_met_stranger: call.has_met_stranger(),
                 ..plain(error)
             }),
             // The call was dropped without a result, or the deadline has passed.

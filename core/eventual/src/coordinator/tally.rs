@@ -178,7 +178,8 @@ impl Count for Tally {
     fn error(&self) -> Error {
         let replicas = self.reasons();
         let there = self.requirement.owners().len();
-        let needed = self.requirement.needed();
+        // While a partition moves, an owner may be in two groups.
+        let needed = self.requirement.needed().min(there);
         let received = self.answered.len();
         let error = unavailable(self.name, self.whom(), needed, received, there, replicas);
         // One full owner is an ordinary failure. With more, a coordinator that has space reports the same as a full one.

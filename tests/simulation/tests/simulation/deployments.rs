@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ringkeep::{AdminOperation, Settings};
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL, NAME};
 use ringkeep_simulation::journal::Load;
@@ -602,6 +603,28 @@ fn a_newcomer_that_was_removed_during_a_pause_joins_again() {
             assert_ne!(app.node(newcomer).id(), first_id);
         },
     );
+}
+
+#[test]
+fn no_put_fails_while_several_newcomers_are_admitted() {
+    on_all_threads(seeds(2, 8), |seed| {
+        Deployment::run_archived(seed, 3, eight_without_archive, async |app| {
+            let write = async |replica: u32| {
+                let node = app.node(replica);
+                while node.topology().is_none() {
+                    app.env.sleep(SECOND / 1_000).await;
+                }
+                let end = app.env.deadline(SECOND);
+                while !end.passed() {
+                    let key = format!("key{}", app.env.random_below(64));
+                    let put = node.bucket(EVENTUAL).put(key, "value").w(3).await;
+                    app.require(put.is_ok(), &format!("a put: {put:?}")).await;
+                }
+            };
+            app.add_many(6).await;
+            join_all(app.running().into_iter().map(write)).await;
+        });
+    });
 }
 
 #[test]
