@@ -76,8 +76,8 @@ pub(super) struct CallState<T, C> {
     newest_epoch: Epoch,
     /// The latest clock of a member that refused the record as too old.
     newest_clock: Time,
-    /// Whether a node did not know itself as a member.
-    has_met_stranger: bool,
+    /// The newest member that did not know itself as one.
+    newest_stranger: Option<NodeNumber>,
     /// The channel for the result. `None` after it was sent.
     finish: Option<oneshot::Sender<Result<Replies<T>>>>,
     /// Released with the result.
@@ -101,7 +101,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
             replies,
             newest_epoch,
             newest_clock: Time::default(),
-            has_met_stranger: false,
+            newest_stranger: None,
             finish: Some(sender),
             permit: None,
         };
@@ -171,7 +171,9 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
     pub(super) fn failed(&self, node: NodeNumber, error: &Error, reported: Epoch) -> Nodes {
         let mut state = self.state.lock();
         state.newest_epoch = state.newest_epoch.max(reported);
-        state.has_met_stranger |= HealthObservation::of(error) == HealthObservation::Stranger;
+        if HealthObservation::of(error) == HealthObservation::Stranger {
+            state.newest_stranger = state.newest_stranger.max(Some(node));
+        }
         let progress = state.tally.failed(node, error);
         state.advance(progress);
         self.failure.notify_one();
@@ -208,9 +210,9 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
         self.state.lock().newest_clock
     }
 
-    /// Whether a node did not know itself as a member. It may just have been admitted.
-    pub(super) fn has_met_stranger(&self) -> bool {
-        self.state.lock().has_met_stranger
+    /// The newest member that did not know itself as one. It may just have been admitted.
+    pub(super) fn newest_stranger(&self) -> Option<NodeNumber> {
+        self.state.lock().newest_stranger
     }
 }
 

@@ -71,6 +71,12 @@ impl KeyReplicas {
             .expect("the bucket was found in this topology")
     }
 
+    /// Whether a node gets the key's writes only because its partition is moving there.
+    fn is_next_owner(&self, node: NodeNumber) -> bool {
+        let replica_set = self.topology.replica_set(self.partition, self.settings());
+        self.owners.contains(&node) && !replica_set.present().contains(&node)
+    }
+
     fn note_epoch(&self, epoch: Epoch) {
         let mut newest = self.newest_epoch.lock();
         *newest = newest.max(epoch);

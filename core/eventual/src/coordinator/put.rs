@@ -18,7 +18,7 @@ use super::{Coordinator, KeyReplicas};
 use crate::replica::{Basis, CopyId, CopyRole, Mint, Minted, PendingFetch, Refusal};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Epoch, Time};
+use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::{Payload, encoding};
@@ -29,7 +29,7 @@ use ringkeep_wire::{Expiry, Request};
 
 /// Writes are queued once this many permits are in use. Queuing would only delay the writes of a single caller.
 const QUEUED_FROM: usize = 3;
-/// How long a write waits for owners that do not know yet that they were admitted, and the pause between its attempts.
+/// How long a write waits for next owners that do not know yet that they were admitted, and the pause between its attempts.
 const ADMISSION_TIME: Duration = Duration::from_secs(1);
 const ADMISSION_PAUSE: Duration = Duration::from_millis(100);
 
@@ -85,8 +85,8 @@ struct Failure {
     epoch: Epoch,
     /// The latest clock of a replica that refused the record as too old, or zero.
     clock: Time,
-    /// Whether a replica did not know itself as a member.
-    has_met_stranger: bool,
+    /// The newest replica that did not know itself as a member.
+    stranger: Option<NodeNumber>,
 }
 
 impl Coordinator {
@@ -269,7 +269,7 @@ impl Coordinator {
         request: &WriteRequest,
     ) -> Result<Written> {
         let env = &self.context.env;
-        let admission = request.deadline.min(env.deadline(ADMISSION_TIME));
+        let admission = env.deadline(ADMISSION_TIME.min(request.deadline.remaining() / 2));
         loop {
             let (epoch, clock) = match ended {
                 Ok(stored) if !self.owners_changed(&replicas) => {
@@ -290,7 +290,11 @@ impl Coordinator {
                 && !is_renewed
                 && let Err(failure) = ended
             {
-                if !failure.has_met_stranger || admission.remaining() <= ADMISSION_PAUSE {
+                // A stranger in the place of a present owner has lost its disk.
+                let is_newcomer = failure
+                    .stranger
+                    .is_some_and(|node| replicas.is_next_owner(node));
+                if !is_newcomer || admission.remaining() <= ADMISSION_PAUSE {
                     return Err(failure.error);
                 }
                 env.sleep(ADMISSION_PAUSE).await;
@@ -435,7 +439,7 @@ impl Coordinator {
             error: error.maybe_applied_if(true),
             epoch: Epoch::default(),
             clock: Time::default(),
-            has_met_stranger: false,
+            stranger: None,
         };
         let Some((call, result)) = sent else {
             self.acknowledged(minted.lsn, request.deadline)
@@ -454,7 +458,7 @@ impl Coordinator {
             Ok(Ok(Err(error))) => Err(Failure {
                 epoch: call.newest_epoch(),
                 clock: call.newest_clock(),
-                has_met_stranger: call.has_met_stranger(),
+                stranger: call.newest_stranger(),
                 ..plain(error)
             }),
             // The call was dropped without a result, or the deadline has passed.
