@@ -628,6 +628,26 @@ fn no_put_fails_while_several_newcomers_are_admitted() {
 }
 
 #[test]
+fn a_put_does_not_wait_for_owners_that_have_lost_their_disks() {
+    with_replicas(3, keep_disks, async |app| {
+        app.kill(1);
+        app.kill(2);
+        app.env.sleep(SECOND / 10).await;
+        for replica in [1, 2] {
+            app.wipe(replica);
+            app.start(replica).await;
+        }
+        let bucket = app.node(0).bucket(EVENTUAL);
+        for _ in 0..20 {
+            app.env.sleep(SECOND / 2).await;
+            let limit = app.env.deadline(SECOND / 2);
+            let error = bucket.put("key", "value").w(3).await.unwrap_err();
+            assert!(!limit.passed(), "{error}");
+        }
+    });
+}
+
+#[test]
 fn a_newcomer_that_is_slow_to_connect_reports_no_lost_majority() {
     Deployment::run_archived(1, 3, eight_without_archive, async |app| {
         let is_alarmed = || notices::lines().join("\n").contains("the majority is lost");
